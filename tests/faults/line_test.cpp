@@ -47,6 +47,42 @@ TEST_P(RoleLine, KeepsItsOrderHoweverLongItIs) {
   EXPECT_THAT(order, ElementsAre(0, 1, 2, 3, 4, 5, 6));
 }
 
+/// Each newcomer learns of a lease that ends later than the one before, while the first relies on a look at the end of that.
+TEST_P(RoleLine, IsLookedAfterWhileOthersOfItsClientJoin) {
+  const auto clients = servers.clients();
+  User holder{role, servers.clients(), name, renewed_for(1200ms)};
+  holder.acquire();
+  User first{role, clients, name, leased_for(600s)}, other{role, clients, name, leased_for(600s)};
+  auto waiter = first.start_try_for(patience);
+  ASSERT_TRUE(servers.are_waiting(1));
+  for (const auto end = steady_clock::now() + 3s; steady_clock::now() < end;)
+    EXPECT_FALSE(other.try_for(100ms));
+  EXPECT_EQ(clients.front().stats().reconnects, 0U) << "its wait has failed";
+  (void)holder.release();
+  EXPECT_TRUE(waiter.get());
+}
+
+TEST_P(RoleLine, IsNotWokenByAWaitThatIsCancelled) {
+  servers.block();
+  {
+    User user{role, servers.clients(), name, leased_for(600s)};
+    std::stop_source stop;
+    auto waiter = user.start_acquire(stop.get_token());
+    ASSERT_TRUE(servers.are_waiting(1));
+    stop.request_stop();
+    EXPECT_FALSE(waiter.get());
+  }
+  EXPECT_EQ(servers.redis().calls()["lpush"], 0);
+}
+
+TEST_P(RoleLine, GoesOnIfNothingCanLookAfterIt) {
+  User dead{role, servers.clients(), name, leased_for(1s)};
+  User user{role, servers.clients(), name, leased_for(600s)};
+  dead.acquire();
+  servers.command("CONFIG", "SET", "maxclients", 3);  // with the connection of the test
+  EXPECT_TRUE(user.try_for(patience)) << "nothing signals the end of the lease";
+}
+
 TEST_P(RoleLine, LeavesThoseBehindThatAreStopped) {
   servers.block();
   std::vector<Child> stopped;
@@ -86,6 +122,37 @@ TEST_P(RoleLine, IsLeftByWhoDoesNotHearTheServer) {
   ASSERT_TRUE(eventually([&] { return proxy.faults_left() == 0; }));
   servers.unblock();
   EXPECT_TRUE(waiter.get());
+}
+
+TEST_P(RoleLine, HearsAReleaseRightBehindAStaleSignal) {
+  Proxy proxy{servers.server().endpoint()};
+  User holder{role, servers.clients(), name, leased_for(600s)};
+  holder.acquire();
+  User user{role, {Client{proxy.uri("command_timeout=10s")}}, name, leased_for(600s)};
+  auto waiter = user.start_try_for(patience);
+  ASSERT_TRUE(servers.are_waiting(1));
+  proxy.hold(1);  // what the waiter sends when it has been woken in vain
+  servers.command("LPUSH", servers.signal(), 1);
+  ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  EXPECT_FALSE(holder.release());
+  servers.command("PERSIST", servers.signal());
+  const Stopwatch watch;
+  proxy.deliver_held();
+  EXPECT_TRUE(waiter.get());
+  EXPECT_LT(watch.elapsed(), 2500ms) << "only the next look has found it free";
+}
+
+using LockInLine = OnOwnServer;
+
+TEST_F(LockInLine, WithoutExpiryHasNoneBehindAWait) {
+  servers.block();
+  Lock lock{server.uri(), name, leased_for(redis_lock::no_expiry)};
+  auto waiter = std::async(std::launch::async, [&] { lock.lock(); });
+  EXPECT_TRUE(servers.are_waiting(1));
+  servers.unblock();
+  waiter.get();
+  EXPECT_EQ(redis.integer("PTTL", key), -1);
+  expect_owned(lock);
 }
 
 TEST(WaitingWriter, ThatIsKilledKeepsNoReaderOut) {

@@ -98,7 +98,7 @@ TEST_F(SuspendedLock, FindsTheServerWhenItWakesBetweenConnections) {
   proxy.inject("BLPOP", Fault::lose_request, 2'000);
   Lock lock{proxy.uri("retry_for=200"), name, leased_for(60s)};
   auto waiter = std::async(std::launch::async, [&] { lock.lock(); });
-  ASSERT_TRUE(eventually([&] { return proxy.accepted() >= 8 && proxy.open() == 0; }));
+  ASSERT_TRUE(eventually([&] { return proxy.seen("BLPOP") >= 8; }));  // its pauses are long by now
   suspend_for(1s);
   servers.unblock();
   waiter.get();

@@ -81,19 +81,35 @@ TEST_F(InPlace, ExtendsTheFirstLeaseIfNobodyElseDoes) {
   answer({first_in_line, status("OK"), integer(4500)}, 60s);
   EXPECT_THAT(sent(), ElementsAre(call_of(extend_script, {"lock:n", "mine", "30000"})));
   wait(no_expiry, never, false);
-  EXPECT_THAT(sent()[1], ElementsAre("SET", "lock:n", "mine", "NX")) << "it has no end";
-  EXPECT_EQ(answer({first_in_line, status("OK"), integer(-1)}, 60s).action, Action::acquired);
+  EXPECT_EQ(sent()[1], set("4500")) << "a waiter that is stopped must not get it for good";
+  answer({first_in_line, status("OK"), integer(4500)}, 60s);
+  EXPECT_THAT(sent(), ElementsAre(call_of(extend_script, {"lock:n", "mine", ""})));
+  EXPECT_EQ(answer({integer(0)}, 60s).lease_end, never);
 }
 
 TEST_F(InPlace, CallsTheOthersBehindItIfItWasWokenInVain) {
   wait(30s);
   answer({first_in_line, nil(), integer(900)}, 10s);
+  const Command rally{"EVAL", std::string{look_script.text}, "2", "lock:n", "lock-signal:n", "1000",
+                      "rally"};
   EXPECT_THAT(sent(),
-              ElementsAre(call_of(look_script, {"lock:n", "lock-signal:n", "1000", "rally"}),
-                          Command{"DEL", "lock-signal:n"}, ElementsAre("BLPOP", _, _), set("4500"),
-                          Command{"PTTL", "lock:n"}));
+              ElementsAre(rally, call_of(look_script, {"lock:n", "lock-signal:n", "1000", "look"}),
+                          ElementsAre("BLPOP", _, _), set("4500"), Command{"PTTL", "lock:n"}));
   answer({integer(0), integer(1), all_in_line, nil(), integer(900)}, 20s);
   EXPECT_THAT(sent().front(), ElementsAre("BLPOP", _, _)) << "it was called itself";
+  answer({first_in_line, nil(), integer(900)}, 20s);
+  EXPECT_EQ(sent().front(), rally) << "it has still waited for long";
+}
+
+TEST_F(InPlace, LetsThoseBeforeItQueueFirstIfAllAreCalled) {
+  const auto seventh = array({string("lock-signal:n"), string("-6")});
+  wait(30s);
+  const auto step = answer({seventh, nil(), integer(900)}, 10s);
+  EXPECT_EQ(step.action, Action::pause);
+  EXPECT_EQ(step.time, 12ms);
+  EXPECT_EQ(acquisition().rested(start + 10s + step.time, false).time, 24h);
+  wait(30s, start + 10s + 5ms);
+  EXPECT_EQ(answer({seventh, nil(), integer(900)}, 10s).time, 5ms) << "not past its deadline";
 }
 
 TEST_F(InPlace, RemovesAStaleSignal) {
