@@ -13,8 +13,9 @@ extern "C" {
 const char* __tsan_default_options();       // NOLINT: the names are the sanitizer's
 const char* __tsan_default_suppressions();  // NOLINT
 
-/// By default it ends a child that starts a thread after a fork from a process with several.
-const char* __tsan_default_options() { return "die_after_fork=0"; }  // NOLINT
+/// By default it ends a child that starts a thread after a fork from a process with several. And it sleeps for a second at the
+/// end of a program, while threads go on whose static locks are gone.
+const char* __tsan_default_options() { return "die_after_fork=0:atexit_sleep_ms=0"; }  // NOLINT
 
 /// The timed members of std::timed_mutex end in pthread_mutex_clocklock, which clang 14's does not
 /// know: it believes that what they locked is unlocked. The count of references to an exception, which a future carries
