@@ -47,8 +47,8 @@ class ValueLock : public Lock {
   /// thread.
   [[nodiscard]] std::string make(const FunctionRef<std::string(Lock&)>& create);
   /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
-  /// Waiters for the lock alone may stand between them, and each of these takes a signal.
-  /// Unlike that, sends it again after a lost reply.
+  /// Waiters for the lock alone may stand between them, and each of these takes a signal. After a
+  /// lost reply, sends the value again.
   void store(std::string_view value, std::chrono::milliseconds ttl);
 };
 
@@ -66,12 +66,11 @@ struct CacheTerms {
   };
 
   /// How long a caller waits for the one that computes the value. After that, one caller of this
-  /// process calls create(), and those that had asked before get its value; every max_wait, one more
-  /// begins. With 0, one at a time. The value is not stored: the caller with the lock stores its
-  /// own. It also
-  /// limits how long the call keeps trying to reach Redis before create(), if that is less than
-  /// Endpoint::retry_for. Each reply may still take Endpoint::command_timeout. Default no_expiry:
-  /// no limit.
+  /// process calls create(), and those that had asked before get its value; every max_wait, one
+  /// more begins. With 0, one at a time. The value is not stored: the caller with the lock stores
+  /// its own. It also limits how long the call keeps trying to reach Redis before create(), if that
+  /// is less than Endpoint::retry_for. Each reply may still take Endpoint::command_timeout. Default
+  /// no_expiry: no limit.
   std::chrono::milliseconds max_wait = no_expiry;
   /// What to do when Redis is unreachable: after an operation has tried for Endpoint::retry_for, or
   /// for max_wait if that is less. Default: fail.
@@ -102,28 +101,34 @@ class Cache {
   /// the value will replace it, and a process that was paused may replace a newer one: the other
   /// overload prevents both.
   void set(const std::string& key, std::string_view value, std::chrono::milliseconds ttl);
-  /// Stores the value under its lock, which lock(key) has returned, and which is held. If the lock
-  /// was lost, throws errc::lease_lost, and stores nothing: another process may have stored a newer
-  /// value. After any other Error, call it again. Blocks and throws like Lock::guarded_set(). Throws
-  /// std::invalid_argument if the lock is not one of this Cache.
+  /// Stores the value for `ttl` under its lock, which the caller has from lock(key), and holds.
+  /// Blocks and throws like Lock::guarded_set(). If the lock was lost, throws errc::lease_lost, and
+  /// stores nothing: another process may have stored a newer value. After any other Error, call it
+  /// again. Throws std::invalid_argument if the name of the lock does not begin with the prefix.
   void set(Lock& lock, std::string_view value, std::chrono::milliseconds ttl);
 
   /// Removes the value. Returns whether there was one. After a lost reply it asks again, and may
   /// then return false although it removed the value. Blocks for one round trip. Throws Error. A
-  /// caller that is computing the value stores it afterwards: use invalidate() if what it is made
-  /// from changes.
+  /// caller that is computing the value stores it afterwards: if the data behind the value change,
+  /// use invalidate().
   bool erase(const std::string& key);
 
-  /// Removes the value, and calls `change()`, which changes what it is made from. When this returns,
-  /// no caller gets the old value any more, even if this process was paused meanwhile. If it dies,
-  /// no old value remains either. Holds lock(key, options) during the call, so it waits for a caller
-  /// that is computing the value, and others wait for it. Calls change() once.
+  /// Removes the value, and calls `change()` once, which changes the data that the value is computed
+  /// from. When this returns, no later call gets the old value. Holds lock(key, options) meanwhile:
+  /// it blocks while a caller computes the value, and later callers wait for it. If the process
+  /// dies, they wait until Options::expire has passed, and then compute the value.
   ///
-  /// Throws Error from locking and erasing, and then change() has not been called, unless the lock
-  /// was lost during the call. Throws what change() throws.
+  /// If the lock is lost during change(), another caller may store the old value. Then this locks
+  /// and removes the value again, even if change() has thrown. If it dies or throws Error before
+  /// that, the old value may remain for its time to live.
+  ///
+  /// Throws what change() throws. Throws Error from locking and erasing, before or after change():
+  /// call it again, with a change that is safe to repeat. Throws std::system_error with
+  /// resource_deadlock_would_occur if this thread is computing the value; get_or_create() of the
+  /// value does so inside change(). Refuses the same `options` as get_or_create().
   template <class Change>
   void invalidate(const std::string& key, Change&& change, Options options = {}) {
-    const auto call = [&] { std::forward<Change>(change)(); };
+    const auto call = [&] { (void)std::forward<Change>(change)(); };
     invalidate_by(key, detail::FunctionRef<void()>{call}, std::move(options));
   }
 

@@ -73,6 +73,34 @@ TEST_F(CacheValues, AreGoneAfterAnInvalidation) {
   EXPECT_EQ(cache.get(name), std::nullopt);
 }
 
+TEST_F(CacheValues, AreGoneAfterALateChangeThatThrows) {
+  const auto change = [&] {
+    cache.lock(name).reset();
+    cache.set(name, "old", 60s);
+    throw std::runtime_error("the reply to COMMIT is lost");
+  };
+  EXPECT_THAT(message_of<std::runtime_error>([&] { cache.invalidate(name, change); }),
+              HasSubstr("COMMIT"));
+  EXPECT_EQ(cache.get(name), std::nullopt);
+  EXPECT_FALSE(cache.lock(name).locked());
+}
+
+TEST_F(CacheValues, InvalidationNeverWaitsForItsOwnThread) {
+  const auto nothing = [] { return std::string{}; };
+  const auto get = [&](const auto& create) { return cache.get_or_create(name, 60s, create); };
+  const auto is_deadlock = HasSubstr("this thread is making it");
+  const auto invalidate = [&] {
+    cache.invalidate(name, nothing);
+    return nothing();
+  };
+  EXPECT_THAT(message_of<std::system_error>([&] { return get(invalidate); }), is_deadlock);
+  EXPECT_THAT(message_of<std::system_error>([&] { cache.invalidate(name, [&] { get(nothing); }); }),
+              is_deadlock);
+  EXPECT_FALSE(cache.lock(name).locked());
+  EXPECT_THROW(cache.invalidate(name, nothing, with(&Options::min_hold, 1s)), std::invalid_argument)
+      << "it would keep all callers waiting";
+}
+
 TEST_F(CacheCreation, DoesNotOverwriteAfterATakeover) {
   Options options;
   std::vector<std::error_code> told;

@@ -167,23 +167,35 @@ REDIS_LOCK_DEFINITION bool Cache::erase(const std::string& key) {
   return detail::integer_of(replies.front(), "DEL") > 0;
 }
 
-REDIS_LOCK_DEFINITION void Cache::invalidate_by(const std::string& key,
-                                                const detail::FunctionRef<void()>& change,
-                                                Options options) {
-  Lock lock = this->lock(key, std::move(options));
-  {
-    const std::lock_guard guard{lock};
+REDIS_LOCK_NOT_ANALYSED REDIS_LOCK_DEFINITION void Cache::invalidate_by(
+    const std::string& key, const detail::FunctionRef<void()>& change, Options options) {
+  detail::check_guard(prefix_ + key, prefix_, options);
+  detail::ValueLock mutex{client_, prefix_ + key, std::move(options)};
+  const auto lock_and_erase = [&] {
+    (void)mutex.acquire(detail::never, detail::never, nullptr);
     erase(key);
-    change();
+  };
+  std::exception_ptr thrown;
+  const auto change_now = [&](Lock&) -> std::string {
     try {
-      lock.guarded_eval("return 1");
-      return;
-    } catch (const Error&) {
-      if (lock.owns_lock()) return;
+      change();
+    } catch (...) {  // the change may have been made all the same
+      thrown = std::current_exception();
+      if (!thrown) throw;  // pthread_cancel() ends the thread
     }
+    return {};
+  };
+  lock_and_erase();
+  (void)mutex.make(detail::FunctionRef<std::string(Lock&)>{change_now});
+  try {
+    mutex.guarded_eval("return 1");  // finds a loss of which this process has not heard yet
+  } catch (const Error&) {           // its lease decides
   }
-  const std::lock_guard guard{lock};  // another caller may have computed the old value meanwhile
-  erase(key);
+  if (!mutex.owns_lock()) {  // another caller may have computed the old value meanwhile
+    mutex.unlock();
+    lock_and_erase();
+  }
+  if (thrown) std::rethrow_exception(thrown);
 }
 
 REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
