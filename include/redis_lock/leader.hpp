@@ -30,7 +30,8 @@ namespace redis_lock {
 ///
 /// **After a term.** A function that returns by itself resigns: the Leader releases the lock,
 /// pauses while others have their turn, and campaigns again. Pauses grow from 100 ms to 5 s, each
-/// reduced at random by up to a half. After a term of more than 5 s, they are short again.
+/// reduced at random by up to a half. After a term of more than 5 s, or after stepping aside, they
+/// are short again.
 ///
 /// **Errors.** A function that throws ends its term. Options::on_error receives what it throws: an
 /// Error unchanged, any other exception as errc::term_failed. It also receives the errors of lock()
@@ -49,12 +50,13 @@ namespace redis_lock {
 class Leader {
  public:
   /// Starts the thread, which campaigns at once. Does not block. Throws std::invalid_argument like
-  /// the constructor of Lock, and if `function` is empty. Throws Error with errc::no_thread if the
+  /// the constructor of Lock, and if `function` is empty. Throws Error with errc::no_thread if a
   /// thread cannot be started.
   ///
-  /// `on_other` is called within a few seconds when another instance has begun to lead, with
-  /// its id: see Options::id_prefix. For that, a thread of its own asks Redis once a second. What it
-  /// throws is swallowed. It must not destroy the Leader. Default none.
+  /// `on_other` is called about two seconds after another instance has begun a term, with the id of
+  /// that instance: see Options::id_prefix. Shorter terms may be missed. It runs on a second
+  /// thread, which asks Redis once a second until the Leader is asked to stop. It may destroy the
+  /// Leader. Its exceptions are ignored. Default: none.
   Leader(Client client, std::string name,
          std::function<void(std::stop_token lost, std::uint64_t term)> function,
          Options options = {}, std::function<void(const std::string& id)> on_other = {});
@@ -64,8 +66,8 @@ class Leader {
   /// Deleted: a Leader is neither copied nor moved.
   Leader& operator=(const Leader&) = delete;
 
-  /// Calls request_stop(), and blocks until the function has returned and the lock is released.
-  /// When Redis is unreachable, the release takes as long as Lock::unlock().
+  /// Calls request_stop(), and blocks until the function and `on_other` have returned and the lock
+  /// is released. When Redis is unreachable, the release takes as long as Lock::unlock().
   ~Leader();
 
   /// Returns whether this Leader leads, that is, whether Lock::owns_lock() is true for its lock. No

@@ -7,6 +7,7 @@
 #include <stop_token>
 
 #include "integration.hpp"
+#include "support/proxy.hpp"
 
 namespace redis_lock_test {
 namespace {
@@ -104,6 +105,43 @@ TEST_F(LeaderElection, StepsAsideWhileItIsNotEligible) {
   EXPECT_THAT(messages.values(), IsEmpty());
 }
 
+TEST_F(LeaderElection, SteppingAsideDoesNotLengthenPauses) {
+  Leader leader{client, name, leading(), told()};
+  const Stopwatch watch;
+  for (std::size_t term = 1; term <= 10; ++term) {
+    ASSERT_TRUE(terms_are(term));
+    leader.set_eligible(false);
+    leader.set_eligible(true);
+  }
+  EXPECT_LT(watch.elapsed(), 10s) << "nine pauses that grow take longer";
+}
+
+TEST_F(LeaderElection, TellsEachTermOfAnInstanceWithAName) {
+  Lock other{client, name, with(&Options::id, "host-1")};
+  other.lock();
+  Notes<std::string> others;
+  std::promise<void> made;
+  std::optional<Leader> leader;
+  std::atomic<bool> is_destroyed{false};
+  const auto on_other = [&, is_made = made.get_future().share()](const std::string& id) {
+    is_made.wait();
+    others.add(id);
+    if (others.size() < 2) return;
+    leader.reset();  // which is allowed here
+    is_destroyed = true;
+  };
+  leader.emplace(client, name, leading(), told(), on_other);
+  made.set_value();
+  ASSERT_TRUE(eventually([&] { return others.size() == 1; }));
+  other.unlock();
+  ASSERT_TRUE(terms_are(1));
+  leader->set_eligible(false);
+  other.lock();
+  ASSERT_TRUE(eventually([&] { return is_destroyed.load(); }));
+  EXPECT_THAT(others.values(), ElementsAre("host-1", "host-1"));
+  other.unlock();
+}
+
 using LeaderTerm = OfLeader;
 
 TEST_F(LeaderTerm, ReturnsDoNotSpinAndNumbersIncrease) {
@@ -196,6 +234,18 @@ TEST_F(LeaderWithoutRedis, CampaignsPauseAndStopAtOnce) {
   const Stopwatch since_stop;
   leader.reset();
   EXPECT_LT(since_stop.elapsed(), 1500ms) << "the sixth pause is 1.6 s at least";
+}
+
+TEST_F(LeaderWithoutRedis, StopsAskingForTheOtherAtOnce) {
+  Proxy proxy{redis_lock::Endpoint::parse(test_uri())};
+  held_by_somebody();
+  proxy.inject("GET", Fault::lose_reply_and_stall);
+  std::optional<Leader> leader;
+  leader.emplace(proxy.uri("command_timeout=1m"), name, leading(), told(), [](const auto&) {});
+  ASSERT_TRUE(eventually([&] { return proxy.faults_left() == 0; }));
+  const Stopwatch since_stop;
+  leader.reset();
+  EXPECT_LT(since_stop.elapsed(), patience);
 }
 
 using LeaderFailure = OfLeader;
@@ -326,14 +376,15 @@ TEST_F(LeaderStop, MayBeTheEndOfTheLeaderInItsFunction) {
   std::unique_ptr<Leader> leader;
   std::promise<void> made;
   std::atomic<bool> returns{false};
-  const auto alive = std::make_shared<bool>(true);
+  const auto alive = std::make_shared<bool>(true), of_on_other = std::make_shared<bool>(true);
   const auto end = [&, alive, is_made = made.get_future().share()](std::stop_token stop, auto) {
     is_made.wait();
     leader.reset();
     EXPECT_FALSE(redis.exists(key));
+    EXPECT_EQ(of_on_other.use_count(), 1) << "on_other is not called any more";
     returns = stop.stop_requested() && *alive;
   };
-  leader = std::make_unique<Leader>(client, name, end, told());
+  leader = std::make_unique<Leader>(client, name, end, told(), [of_on_other](const auto&) {});
   made.set_value();
   EXPECT_TRUE(eventually([&] { return returns && alive.use_count() == 2; }))
       << "what the thread uses goes with it";

@@ -30,12 +30,13 @@
 #include <redis_lock/detail/impl/lock.hpp>
 #include <redis_lock/detail/protocol/checked.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/protocol.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/lock.hpp>
 
 namespace redis_lock {
 
-/// The thread of a Leader, and what it works with, in the process that made them. A forked child leaves them alone.
+/// The threads of a Leader, and what they work with, in the process that made them. A forked child leaves them alone.
 class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private detail::Pinned {
  public:
   using Function = std::function<void(std::stop_token, std::uint64_t)>;
@@ -44,16 +45,19 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   Campaign(Client client, std::string name, Function function, Options options, OnOther on_other)
       : function_(std::move(function)),
         on_error_(options.on_error),
-        on_other_(std::move(on_other)),
         lock_(std::move(client), std::move(name), with_fencing(std::move(options))) {
     detail::require(function_ != nullptr, "function must not be empty");
-    thread_ = detail::naming("Leader", lock_.name(),
-                             [this] { return detail::without_signals([this] { begin(); }); });
+    if (on_other) watcher_ = start([this, told = std::move(on_other)] { watch(told); });
+    try {
+      thread_ = start([this] { begin(); });
+    } catch (...) {
+      stop_and_join(watcher_);
+      throw;
+    }
   }
   ~Campaign() {
-    const detail::CancellationPause no_cancellation;
-    stop.request_stop();
-    detail::join_or_detach(thread_);
+    stop_and_join(thread_);
+    stop_and_join(watcher_);
   }
 
   /// Called before the Leader is destroyed. If its own thread does that, releases the lock, and keeps this object until the
@@ -63,13 +67,17 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     self_ = shared_from_this();
     stop.request_stop();
     release();
+    stop_and_join(watcher_);
   }
 
   [[nodiscard]] bool leads() const noexcept { return lock_.owns_lock(); }
 
   void set_eligible(bool eligible) noexcept {
     is_eligible_ = eligible;
-    if (!eligible) return end_round();
+    if (!eligible) {
+      has_stepped_aside_ = true;
+      return end_round();
+    }
     const std::lock_guard guard{mutex_};
     changed_.notify_all();
   }
@@ -77,6 +85,35 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   std::stop_source stop;
 
  private:
+  /// The lock of a Leader.
+  struct Seat : Lock {
+    using Lock::Lock;
+
+    /// Returns the whole id of the holder, which differs in each term; nothing if no other instance is known to lead. Unlike
+    /// owner(), it can be cancelled while Redis is unreachable.
+    [[nodiscard]] std::optional<std::string> other_holder(detail::Cancellation& cancellation) {
+      auto& client = state().backend().client();
+      const auto key = detail::keys_at(client.is_cluster(), name(), state().options()).lock;
+      auto limits = client.limits(client.slot_of(key));
+      limits.cancellation = &cancellation;
+      auto holder = client.perform("owner", name(), limits, [&](detail::Connection& connection) {
+        return detail::owner(connection, key);
+      });
+      if (holder && (detail::is_kept(*holder) || detail::shown(*holder) == id())) holder.reset();
+      return holder;
+    }
+  };
+
+  [[nodiscard]] std::thread start(std::function<void()> work) const {
+    return detail::naming("Leader", lock_.name(),
+                          [&] { return detail::without_signals(std::move(work)); });
+  }
+  void stop_and_join(std::thread& thread) noexcept {
+    const detail::CancellationPause no_cancellation;
+    stop.request_stop();
+    if (thread.joinable()) detail::join_or_detach(thread);
+  }
+
   [[nodiscard]] static Options with_fencing(Options options) {
     options.fencing = true;
     return options;
@@ -108,7 +145,6 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
                                        pause.request();
                                        end_round();
                                      }};
-    const Watch watch{*this};
     while (!stop.stop_requested()) {
       auto elected_at = detail::never;
       try {
@@ -121,7 +157,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
         tell("an exception of an unknown type");
       }
       const auto now = detail::Time::clock::now();
-      if (now > detail::after(elected_at, longest_pause)) pauses = short_pauses;
+      if (has_stepped_aside_.exchange(false) || now > detail::after(elected_at, longest_pause))
+        pauses = short_pauses;
       pause.sleep_until(detail::after(now, pauses.next()));
     }
   }
@@ -142,45 +179,24 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     round.request_stop();
   }
 
-  /// A thread that reports which other instance leads, if that is wanted.
-  class Watch : detail::Pinned {
-   public:
-    explicit Watch(Campaign& of) noexcept : of_(of) {
-      if (!of.on_other_) return;
+  /// Reports each term of another instance, until stop is requested. `on_other` may destroy this object, which requests it.
+  void watch(const OnOther& on_other) noexcept {
+    const auto token = stop.get_token();
+    detail::Cancellation end;
+    const std::stop_callback on_stop{token, [&] { end.request(); }};
+    std::optional<std::string> told, seen;
+    while (!token.stop_requested()) {
       try {
-        thread_ = detail::naming("Leader", of.lock_.name(),
-                                 [this] { return detail::without_signals([this] { look(); }); });
-      } catch (const Error& error) {
-        of.tell(error);
-      } catch (const std::exception&) {  // no memory: nothing is reported
+        auto holder = lock_.other_holder(end);
+        // An id that is seen for the first time may be a grant of which this instance has not heard yet.
+        if (holder && holder == seen && holder != std::exchange(told, holder))
+          detail::call_back(on_other, std::string(detail::shown(*holder)));
+        seen = std::move(holder);
+      } catch (const std::exception&) {  // the campaign reports that Redis is unreachable
       }
+      end.sleep_until(detail::after(detail::Time::clock::now(), detail::milliseconds{1000}));
     }
-    ~Watch() {
-      end_.request();
-      if (thread_.joinable()) thread_.join();
-    }
-
-   private:
-    void look() noexcept {
-      std::optional<std::string> told, seen;
-      while (!end_.requested()) {
-        try {
-          auto leader = of_.lock_.owner();
-          // An id that was just seen may be one of this instance, which does not know of its grant yet.
-          if (leader && leader == seen && leader != std::exchange(told, leader) &&
-              leader != of_.lock_.id())
-            detail::call_back(of_.on_other_, *leader);
-          seen = std::move(leader);
-        } catch (const std::exception&) {  // the campaign reports that Redis is away
-        }
-        end_.sleep_until(detail::after(detail::Time::clock::now(), detail::milliseconds{1000}));
-      }
-    }
-
-    Campaign& of_;
-    detail::Cancellation end_;
-    std::thread thread_;
-  };
+  }
 
   /// Runs the function while the lock is held, and releases it.
   void lead(detail::Time& elected_at) {
@@ -209,9 +225,10 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
 
   const Function function_;
   const std::function<void(const Error&)> on_error_;
-  const OnOther on_other_;
-  Lock lock_;
+  Seat lock_;
   std::atomic<bool> is_eligible_{true};
+  std::atomic<bool> has_stepped_aside_{
+      false};         // since the last pause; that is no failure to back off from
   std::mutex mutex_;  // guards changes of the next two, and round_ for other threads
   std::condition_variable changed_;
   std::stop_source round_;  // of the present wait and term
@@ -219,6 +236,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   bool has_term_ = false, minds_exit_ = false;
   std::shared_ptr<Campaign> self_;  // null while there is a Leader
   std::thread thread_;
+  std::thread watcher_;  // calls on_other, if there is one
 };
 
 REDIS_LOCK_DEFINITION Leader::Leader(
