@@ -1,5 +1,5 @@
 // The nightly billing, which cron starts on every host. Each account is charged once, whatever
-// happens to the hosts and to Redis.
+// happens to the hosts and to Redis. A second argument names another night than today's.
 //
 // Prints:
 //   account 1 has 990 left
@@ -21,11 +21,11 @@ namespace {
 
 using namespace std::chrono_literals;
 
-/// Returns the date as a number such as 20261218.
+/// Returns the date in UTC, so that all hosts agree, as a number such as 20261218.
 int today() {
   const auto now = std::time(nullptr);
   std::tm time{};
-  localtime_r(&now, &time);
+  gmtime_r(&now, &time);
   return (time.tm_year + 1900) * 10000 + (time.tm_mon + 1) * 100 + time.tm_mday;
 }
 
@@ -50,7 +50,7 @@ void charge(Database& db, std::int64_t id, int night) {
   }
 }
 
-/// Returns whether this host has done it; if not, another one has.
+/// Returns true if the job ran on this host, false if another host has completed it.
 bool run_billing(const redis_lock::Client& client, Database& db, int night) {
   const auto job = [&](redis_lock::Lock& lock) {
     for (const int account : {1, 2}) {
@@ -70,7 +70,7 @@ int main(int argc, char** argv) try {
       "CREATE TABLE IF NOT EXISTS payment(key TEXT PRIMARY KEY, amount INTEGER);"
       "INSERT OR IGNORE INTO account(id, balance) VALUES (1, 1000), (2, 2000);"};
   const redis_lock::Client client{redis_url(argc, argv)};
-  const int night = today();
+  const int night = argc > 2 ? std::stoi(argv[2]) : today();
   run_billing(client, db, night);
   for (const int account : {1, 2}) {
     std::cout << "account " << account << " has "

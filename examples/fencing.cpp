@@ -1,14 +1,17 @@
-// An account that several services book transfers to. It is in a database, which refuses a holder that was paused for longer
-// than its lease, by the fencing token of its lock.
+// An account to which several services book transfers. It is in a database, which refuses a holder
+// that was paused for longer than its lease, by a fencing token. Redis counts the tokens for a Lock,
+// or with the second argument `once`, for call_once(). With `count`, the database counts them.
 //
 // Prints:
 //   transfer 1: 130
 //   transfer 2: 110
-//   transfer 3: 160
 
+#include <chrono>
 #include <cstdint>
 #include <iostream>
 #include <mutex>
+#include <stdexcept>
+#include <string>
 
 #include <redis_lock/redis_lock.hpp>
 
@@ -17,21 +20,48 @@
 
 namespace {
 
-/// Books all transfers that the account does not have yet, until a later holder claims it.
-void book(Database& db, std::int64_t token) {
-  // First: from now on, no earlier holder can write.
-  if (db.run("UPDATE account SET fence = ? WHERE fence <= ?", token, token) == 0) return;
+using namespace std::chrono_literals;
+
+/// Books all transfers that the account does not have yet. Throws if a later holder claims it.
+void book(Database& db, std::uint64_t token) {
+  const auto fenced = [](int changed) {
+    if (changed == 0) throw std::runtime_error("a later holder has claimed the account");
+  };
+  // First the claim: from now on, no earlier holder can write.
+  fenced(db.run("UPDATE account SET fence = ? WHERE fence <= ?", token, token));
   auto [balance, last] = db.row<2>("SELECT balance, last FROM account");
   for (;;) {
-    const auto [transfer, amount] = db.row<2>("SELECT id, amount FROM transfer WHERE id > ?", last);
+    const auto [transfer, amount] =
+        db.row<2>("SELECT id, amount FROM transfer WHERE id > ? ORDER BY id", last);
     if (transfer == 0) return;
     balance += amount;
     last = transfer;
-    const int booked =
-        db.run("UPDATE account SET balance = ?, last = ? WHERE fence = ?", balance, last, token);
-    if (booked == 0) return;
+    fenced(
+        db.run("UPDATE account SET balance = ?, last = ? WHERE fence = ?", balance, last, token));
     std::cout << "transfer " << last << ": " << balance << '\n';
   }
+}
+
+void book_under_a_lock(const redis_lock::Client& client, Database& db) {
+  redis_lock::Options options;
+  options.fencing = true;
+  redis_lock::Lock lock{client, "account", options};
+  const std::lock_guard guard{lock};
+  book(db, lock.fencing_token());
+}
+
+void book_once(const redis_lock::Client& client, Database& db) {
+  redis_lock::Options options;
+  options.fencing = true;
+  const auto job = [&](redis_lock::Lock& lock) { book(db, lock.fencing_token()); };
+  redis_lock::call_once(client, "account", 12h, job, options);
+}
+
+void book_by_the_count_of_the_database(const redis_lock::Client& client, Database& db) {
+  redis_lock::Lock lock{client, "account"};
+  const std::lock_guard guard{lock};
+  const auto [token] = db.row<1>("UPDATE account SET fence = fence + 1 RETURNING fence");
+  book(db, static_cast<std::uint64_t>(token));
 }
 
 }  // namespace
@@ -39,15 +69,19 @@ void book(Database& db, std::int64_t token) {
 int main(int argc, char** argv) try {
   Database db{
       "CREATE TABLE IF NOT EXISTS transfer(id INTEGER PRIMARY KEY, amount INTEGER);"
-      "INSERT OR IGNORE INTO transfer VALUES (1, 30), (2, -20), (3, 50);"
+      "INSERT OR IGNORE INTO transfer VALUES (1, 30), (2, -20);"
       "CREATE TABLE IF NOT EXISTS account(id INTEGER PRIMARY KEY, balance INTEGER, last INTEGER,"
       " fence INTEGER);"
       "INSERT OR IGNORE INTO account VALUES (1, 100, 0, 0);"};
-  redis_lock::Options options;
-  options.fencing = true;
-  redis_lock::Lock lock{redis_url(argc, argv), "account:1", options};
-  const std::lock_guard guard{lock};
-  book(db, static_cast<std::int64_t>(lock.fencing_token()));
+  const redis_lock::Client client{redis_url(argc, argv)};
+  const std::string way = argc > 2 ? argv[2] : "";
+  if (way == "once") {
+    book_once(client, db);
+  } else if (way == "count") {
+    book_by_the_count_of_the_database(client, db);
+  } else {
+    book_under_a_lock(client, db);
+  }
 } catch (const std::exception& error) {
   std::cerr << "fencing: " << error.what() << '\n';
   return 1;

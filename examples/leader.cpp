@@ -25,12 +25,12 @@ using namespace std::chrono_literals;
 
 bool is_healthy() { return true; }
 
-/// Gives the next job to a worker, who finds it in the same table. Returns false if there is none.
+/// Assigns the next job to a worker, which reads the same table. Returns false if there is no job.
 bool give_next_job(Database& db) {
   const auto [job] = db.row<1>("SELECT id FROM job WHERE worker IS NULL");
   if (job == 0) return false;
   const auto worker = "worker-" + std::to_string((job + 1) % 2 + 1);
-  // A leader that was paused may wake up beside its successor: so give only what is still there.
+  // A paused leader may resume beside its successor, so assign the job only if it is still open.
   if (db.run("UPDATE job SET worker = ? WHERE id = ? AND worker IS NULL", worker, job) == 1)
     std::cout << "job " << job << " is for " << worker << '\n';
   return true;
@@ -49,7 +49,7 @@ int main(int argc, char** argv) try {
   options.expire = 10s;  // if the leader dies, another one takes over after this time
   options.id_prefix = redis_lock::host_and_pid();
   options.on_error = [](const redis_lock::Error& error) { std::cerr << error.what() << '\n'; };
-  const auto lead = [&](std::stop_token end, std::uint64_t) {
+  const auto lead = [&](std::stop_token end, std::uint64_t /*term*/) {
     while (!end.stop_requested() && !is_done) is_done = !give_next_job(db);
   };
   const auto follow = [](const std::string& id) { std::cerr << id << " leads\n"; };

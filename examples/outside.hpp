@@ -1,6 +1,6 @@
 #pragma once
 
-// What the examples change outside of Redis: a database. tests/recipes stop or kill a program before each of these changes.
+// What the examples change outside of Redis: a database. tests/recipes stops or kills a program before each statement.
 
 #include <array>
 #include <atomic>
@@ -10,6 +10,7 @@
 #include <cstdlib>
 #include <stdexcept>
 #include <string>
+#include <type_traits>
 
 #include <sqlite3.h>
 
@@ -59,8 +60,9 @@ class Database {
   }
 
  private:
-  static void bind(sqlite3_stmt* statement, int place, std::int64_t value) {
-    sqlite3_bind_int64(statement, place, value);
+  template <class Number, class = std::enable_if_t<std::is_integral_v<Number>>>
+  static void bind(sqlite3_stmt* statement, int place, Number value) {
+    sqlite3_bind_int64(statement, place, static_cast<sqlite3_int64>(value));
   }
   static void bind(sqlite3_stmt* statement, int place, const std::string& value) {
     sqlite3_bind_text(statement, place, value.c_str(), -1, SQLITE_TRANSIENT);

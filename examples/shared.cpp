@@ -21,14 +21,19 @@ namespace {
 
 using namespace std::chrono_literals;
 
-/// Reads both parts. Throws errc::lease_lost if they may not belong together: then read again.
+/// Returns both parts of one version.
 std::pair<std::string, std::string> read(redis_lock::SharedLock& catalogue,
                                          redis_lock::Cache& data) {
-  const std::shared_lock reading{catalogue};  // others read at the same time
-  auto articles = data.get("articles").value_or("none");
-  auto prices = data.get("prices").value_or("none");
-  catalogue.throw_if_lost();  // behind the last read, and before you use what was read
-  return {articles, prices};
+  for (;;) {
+    const std::shared_lock reading{catalogue};  // others read at the same time
+    auto articles = data.get("articles").value_or("none");
+    auto prices = data.get("prices").value_or("none");
+    try {
+      catalogue.throw_if_lost();  // after the last read, and before you use the data
+      return {articles, prices};
+    } catch (const redis_lock::Error&) {  // a writer may have come between the two: read again
+    }
+  }
 }
 
 /// Stores both parts in one step, because a writer may die between two.
@@ -45,22 +50,16 @@ void build(redis_lock::SharedLock& catalogue, redis_lock::Cache& data) {
 int main(int argc, char** argv) try {
   Database shown{"CREATE TABLE IF NOT EXISTS shown(articles INTEGER, prices INTEGER);"};
   const redis_lock::Client client{redis_url(argc, argv)};
+
   redis_lock::Options options;
   options.expire = 500ms;  // how long a reader or writer that has died delays the others
   redis_lock::SharedLock catalogue{client, "catalogue", options};
-  redis_lock::Cache data{client, "catalogue:"};
-
+  redis_lock::Cache data{client, "catalogue:"};  // get("prices") reads the key catalogue:prices
   build(catalogue, data);
-  for (bool is_read = false; !is_read;) {
-    try {
-      const auto [articles, prices] = read(catalogue, data);
-      shown.run("INSERT INTO shown VALUES (?, ?)", articles, prices);
-      std::cout << "articles of version " << articles << ", prices of version " << prices << '\n';
-      is_read = true;
-    } catch (const redis_lock::Error& error) {
-      std::cerr << error.what() << '\n';
-    }
-  }
+  const auto [articles, prices] = read(catalogue, data);
+
+  shown.run("INSERT INTO shown VALUES (?, ?)", articles, prices);
+  std::cout << "articles of version " << articles << ", prices of version " << prices << '\n';
 } catch (const std::exception& error) {
   std::cerr << "shared: " << error.what() << '\n';
   return 1;

@@ -27,7 +27,7 @@ bool sell(redis_lock::Lock& stock, const std::string& order, int pieces) {
     redis.call('DECRBY', KEYS[1], ARGV[1])
     return 1)";
   const std::lock_guard guard{stock};
-  const auto sold = stock.guarded_once("order:" + order, 7 * 24h, take, {"stock:screws"},
+  const auto sold = stock.guarded_once("order:{screws}:" + order, 7 * 24h, take, {"stock:{screws}"},
                                        {std::to_string(pieces)});
   return sold.integer == 1;
 }
@@ -39,10 +39,10 @@ int main(int argc, char** argv) try {
       "CREATE TABLE IF NOT EXISTS sale(id INTEGER PRIMARY KEY, pieces INTEGER, sold INTEGER);"
       "INSERT OR IGNORE INTO sale(id, pieces) VALUES (1, 60), (2, 50), (3, 40);"};
   const redis_lock::Client client{redis_url(argc, argv)};
-  redis_lock::Lock stock{client, "stock:screws"};
+  redis_lock::Lock stock{client, "screws"};
   {
     const std::lock_guard guard{stock};
-    stock.guarded_eval("redis.call('SET', KEYS[1], 100, 'NX')", {"stock:screws"});
+    stock.guarded_eval("redis.call('SET', KEYS[1], 100, 'NX')", {"stock:{screws}"});
   }
   for (;;) {
     const auto [order, pieces] = db.row<2>("SELECT id, pieces FROM sale WHERE sold IS NULL");

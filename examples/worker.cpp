@@ -42,7 +42,7 @@ bool import_next(Database& db) {
   return true;
 }
 
-/// Imports all files, one instance at a time. Returns early when `stop` is requested, also while it waits for the lock.
+/// Imports all files, one instance at a time. Returns early on `stop`, even while it waits.
 void import_all(const redis_lock::Client& client, Database& db, const std::stop_token& stop) {
   redis_lock::Lock lock{client, "import"};
   if (!lock.lock(stop)) return;

@@ -1,10 +1,11 @@
-# The recipes of docs/ under trouble. A recipe is a program of examples/, and a second one without its guard: that one must do
-# damage, or the troubles would show nothing.
+# The recipes of docs/ under trouble. A recipe is a program of examples/. For each of its guards there is a copy without that
+# guard, which must do damage: otherwise the troubles would prove nothing.
 find_package(SQLite3 QUIET)
 if(NOT SQLite3_FOUND)
   redis_lock_left_out("the tests of the recipes" "SQLite (Debian: libsqlite3-dev)")
   return()
 endif()
+set(examples ${CMAKE_CURRENT_SOURCE_DIR}/../../examples)
 
 redis_lock_test(redis_lock_recipes_test FRAMEWORK gtest LABEL recipes TIMEOUT 300 SOURCES recipes_test.cpp)
 target_link_libraries(redis_lock_recipes_test PRIVATE SQLite::SQLite3)
@@ -13,35 +14,64 @@ target_compile_definitions(redis_lock_recipes_test PRIVATE "RECIPES=\"${CMAKE_CU
 add_test(NAME recipes.storms CONFIGURATIONS Long COMMAND redis_lock_recipes_test)
 set_tests_properties(recipes.storms PROPERTIES LABELS recipes TIMEOUT 7200 ENVIRONMENT REDIS_LOCK_STORMS=50)
 
-function(redis_lock_recipe_program name source)
-  add_executable(redis_lock_recipe_${name} ${source})
+# redis_lock_recipe_program(<name> <example> [<text> <replacement>]...): a program that is built only if it is needed.
+function(redis_lock_recipe_program name example)
+  set(source ${examples}/${example}.cpp)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
+  file(READ ${source} code)
+  set(text 2)
+  while(text LESS ARGC)
+    math(EXPR replacement "${text} + 1")
+    string(FIND "${code}" "${ARGV${text}}" found)
+    if(found EQUAL -1)
+      message(FATAL_ERROR "${source} has no ${ARGV${text}}")
+    endif()
+    string(REPLACE "${ARGV${text}}" "${ARGV${replacement}}" code "${code}")
+    math(EXPR text "${text} + 2")
+  endwhile()
+  file(CONFIGURE OUTPUT ${name}.cpp CONTENT "${code}" @ONLY)
+
+  add_executable(redis_lock_recipe_${name} EXCLUDE_FROM_ALL ${name}.cpp)
   set_target_properties(redis_lock_recipe_${name} PROPERTIES
     OUTPUT_NAME ${name} CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
   target_include_directories(redis_lock_recipe_${name} PRIVATE ${examples})
   target_link_libraries(redis_lock_recipe_${name} PRIVATE ${REDIS_LOCK_TEST_LINK} SQLite::SQLite3)
-  add_dependencies(redis_lock_recipes_test redis_lock_recipe_${name})
 endfunction()
 
-# redis_lock_recipe(<example> <guard> <what stands there without it>)
-function(redis_lock_recipe name guard replacement)
-  set(examples ${CMAKE_CURRENT_SOURCE_DIR}/../../examples)
-  set(source ${examples}/${name}.cpp)
-  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
-  file(READ ${source} guarded)
-  string(REPLACE "${guard}" "${replacement}" unguarded "${guarded}")
-  if(unguarded STREQUAL guarded)
-    message(FATAL_ERROR "${source} has no ${guard}")
-  endif()
-  file(CONFIGURE OUTPUT ${name}_unguarded.cpp CONTENT "${unguarded}" @ONLY)
-  redis_lock_recipe_program(${name} ${source})
-  redis_lock_recipe_program(${name}_unguarded ${name}_unguarded.cpp)
+foreach(recipe IN ITEMS billing dogpile exports fencing invoice leader shared stock worker)
+  redis_lock_recipe_program(${recipe} ${recipe})
+  add_dependencies(redis_lock_recipes_test redis_lock_recipe_${recipe})
+endforeach()
+
+# redis_lock_recipe_without(<example> <name of the guard> <its text> <replacement>)
+function(redis_lock_recipe_without example guard text replacement)
+  redis_lock_recipe_program(${example}_without_${guard} ${example} "${text}" "${replacement}")
+  add_dependencies(redis_lock_recipes_test redis_lock_recipe_${example}_without_${guard})
 endfunction()
 
-redis_lock_recipe(stock [[guarded_once("order:" + order, 7 * 24h, ]] "guarded_eval(")
-redis_lock_recipe(billing " AND version = ?" " AND version <= 1 + ?")
-redis_lock_recipe(shared "catalogue.throw_if_lost();" "")
-redis_lock_recipe(leader " AND worker IS NULL\", worker" "\", worker")
-redis_lock_recipe(worker " AND imported = 0\", file" "\", file")
-redis_lock_recipe(fencing "last = ? WHERE fence = ?" "last = ? WHERE fence >= 0 * ?")
-redis_lock_recipe(dogpile [[cache_.invalidate("price", [this] { db_.run("UPDATE article SET price = price + 1"); });]]
-  [[cache_.erase("price"); db_.run("UPDATE article SET price = price + 1");]])
+redis_lock_recipe_without(billing version " AND version = ?" " AND version <= 1 + ?")
+redis_lock_recipe_without(billing key "VALUES (?, ?)\", key" "VALUES (? || random(), ?)\", key")
+redis_lock_recipe_without(dogpile invalidate
+  [[cache_.invalidate("price", update, options_);]] [[cache_.erase("price"); update();]])
+redis_lock_recipe_without(exports permit "const std::lock_guard permit{exports};" "")
+redis_lock_recipe_without(fencing fence "last = ? WHERE fence = ?" "last = ? WHERE fence >= 0 * ?")
+redis_lock_recipe_without(invoice unique "number INTEGER UNIQUE" "number INTEGER")
+redis_lock_recipe_without(leader condition " AND worker IS NULL\", worker" "\", worker")
+redis_lock_recipe_without(shared check "catalogue.throw_if_lost();" "")
+redis_lock_recipe_without(stock once [[guarded_once("order:{screws}:" + order, 7 * 24h, ]] "guarded_eval(")
+redis_lock_recipe_without(worker condition " AND imported = 0\", file" "\", file")
+redis_lock_recipe_without(worker token "if (!lock.lock(stop)) return;" "lock.lock();")
+
+# asio_service makes its own trouble, and the test example.asio_service compares what it prints. Without as_tuple, its request hangs
+# when Redis is unreachable. Asio takes long to compile, so only ctest -C Long shows that.
+if(ASIO_INCLUDE_DIR)
+  redis_lock_recipe_program(asio_service_without_tuple asio_service
+    "limit, as_tuple(asio::use_awaitable)" "limit, asio::use_awaitable"
+    "const auto [error, guard] = std::get<0>" "const bool error = false; const auto guard = std::get<0>")
+  add_test(NAME recipes.asio_service_hangs_without_tuple CONFIGURATIONS Long COMMAND sh -c
+    [["$0" --build "$1" --target "$2" && timeout 10 stdbuf -oL "$3" "$4"; echo "status $?"]]
+    ${CMAKE_COMMAND} ${CMAKE_BINARY_DIR} redis_lock_recipe_asio_service_without_tuple
+    ${examples}/run_with_redis.sh ${CMAKE_CURRENT_BINARY_DIR}/asio_service_without_tuple)
+  set_tests_properties(recipes.asio_service_hangs_without_tuple PROPERTIES LABELS recipes TIMEOUT 600
+    PASS_REGULAR_EXPRESSION "has gone away\n(Terminated\n)?status 124")
+endif()

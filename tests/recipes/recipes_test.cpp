@@ -1,23 +1,25 @@
-// The programs of examples/ whose code the documents show, under trouble. Each is stopped at each of its steps: before each
-// command to Redis, and before each change of its database. There it dies, or another host takes over. Or a reply is lost, or
-// Redis restarts. Then the database, which keeps a record of its own, must be as if no trouble had been.
+// The programs of examples/ whose code the documents show, under trouble. Each is stopped before each of its commands to Redis, and
+// before each statement to its database. There it dies, or another host takes over, or a reply is lost, or Redis restarts. Afterwards
+// the database, which keeps a record of its own, must be as if there had been no trouble.
 //
-// The same troubles must find the damage that a program does whose guard was taken out: see CMakeLists.txt.
+// The same troubles must find the damage that a program does without one of its guards: see CMakeLists.txt.
 //
-// A longer run: REDIS_LOCK_STORMS=100 redis_lock_recipes_test. It stops the second host at each step, too, and then hits three
-// hosts and Redis at random, so many times for each recipe.
+// A longer run: REDIS_LOCK_STORMS=100 redis_lock_recipes_test. It has more combinations of two stopped hosts, and then hits three
+// hosts and Redis at random, that many times for each recipe.
 
 #include <array>
 #include <chrono>
+#include <csignal>
 #include <cstdlib>
 #include <filesystem>
-#include <functional>
 #include <memory>
 #include <random>
 #include <stdexcept>
 #include <string>
 #include <thread>
+#include <vector>
 
+#include <gmock/gmock.h>
 #include <gtest/gtest.h>
 #include <sqlite3.h>
 
@@ -35,37 +37,98 @@ namespace {
 
 struct Recipe {
   std::string program;
-  std::string schema;        // with triggers that keep a record
-  std::string query;         // of that record
-  std::string right;         // what it says then
-  bool is_restarted = true;  // if it fails, as by systemd or Kubernetes; not by cron
+  std::string schema;  // with triggers that keep a record
+  std::string query;   // of that record
+  std::string right;   // the answer if there was no damage
+  /// The second argument of the program, on the first host and on all others; empty: none.
+  std::array<std::string, 2> arguments{};
+  /// Whether a host that has failed is started again, as by systemd or Kubernetes. cron does not do that.
+  bool is_restarted = true;
 };
 
 class Recipes : public ::testing::Test {
  protected:
+  /// A program on a host of its own.
+  struct Host : Program {
+    bool is_first = false;
+  };
+
+  /// Expects that the program does no damage, and that it does some without each of these guards.
+  void expect_no_damage_but_without(const std::vector<std::string>& guards, Recipe recipe) {
+    EXPECT_EQ(damage_of(recipe), "");
+    const auto program = recipe.program;
+    for (const auto& guard : guards) {
+      recipe.program = program + "_without_" + guard;
+      // On a slow machine, renewals shift the numbers of the commands, and a round may miss the one that matters.
+      auto damage = damage_of(recipe);
+      for (int round = 2; damage.empty() && round <= 5; ++round) damage = damage_of(recipe);
+      EXPECT_THAT(damage, ::testing::HasSubstr(": the record is ")) << recipe.program;
+    }
+  }
+
+  /// Makes Redis and the database as they were before the program ran.
+  void begin(const Recipe& recipe) {
+    recipe_ = recipe;
+    begin();
+  }
+  void start(Host& host, int stop_at = 0) {
+    // Only a storm freezes Redis. Otherwise nothing may time out, however slow this machine is.
+    const auto uri = proxy_.uri(is_stormy_ ? "command_timeout=2s&retry_for=1m"
+                                           : "command_timeout=1m&connect_timeout=1m&retry_for=1m");
+    std::vector<std::string> words{"env", "STOP_AT=" + std::to_string(stop_at), "DATABASE=" + file_,
+                                   RECIPES + recipe_.program, uri};
+    const auto& argument = recipe_.arguments.at(host.is_first ? 0 : 1);
+    if (!argument.empty()) words.push_back(argument);
+    host.start(words, folder_.path() + "/output");
+  }
+  /// Starts the program. Returns true when it has stopped before this step, false when it has ended.
+  [[nodiscard]] bool stops_at_step(Host& host, int step) {
+    start(host, step);
+    expect_soon([&] { return is_stopped(host) || host.has_ended(); });
+    return is_stopped(host);
+  }
+  [[nodiscard]] static bool is_stopped(const Host& host) {
+    siginfo_t state{};
+    ::waitid(P_PID, static_cast<id_t>(host.pid()), &state, WSTOPPED | WNOWAIT | WNOHANG);
+    return state.si_pid != 0 && state.si_code == CLD_STOPPED;
+  }
+  [[nodiscard]] bool has_waiter() { return redis_.info("blocked_clients") > 0; }
+  /// Returns the rows, each with a semicolon behind it.
+  [[nodiscard]] std::string query(const std::string& sql) const {
+    sqlite3* database = nullptr;
+    sqlite3_open(file_.c_str(), &database);
+    const std::unique_ptr<sqlite3, decltype(&sqlite3_close)> owned{database, &sqlite3_close};
+    std::string rows;
+    const auto add = [](void* to, int count, char** values, char**) {
+      for (int i = 0; i < count; ++i)
+        static_cast<std::string*>(to)
+            ->append(i == 0 ? "" : " ")
+            .append(values[i] ? values[i] : "-");
+      static_cast<std::string*>(to)->append(";");
+      return 0;
+    };
+    if (sqlite3_exec(database, sql.c_str(), add, &rows, nullptr) != SQLITE_OK)
+      throw std::runtime_error(sql + ": " + sqlite3_errmsg(database));
+    return rows;
+  }
+
+  RedisServer server_{any_transport, {"--appendonly", "yes", "--appendfsync", "no"}};
+
+ private:
   /// Returns the first damage that the program does in any trouble; empty: none.
   [[nodiscard]] std::string damage_of(const Recipe& recipe) {
     recipe_ = recipe;
     damage_.clear();
-    for (int step = 1; damage_.empty() && is_troubled_at(step, false); ++step) {
+    is_stormy_ = false;
+    for (const bool is_command : {false, true}) {
+      for (int number = 1; damage_.empty() && is_troubled_at(number, is_command);) ++number;
     }
-    for (int command = 1; damage_.empty() && is_troubled_at(command, true); ++command) {
-    }
+    is_stormy_ = true;
     for (unsigned storm = 1; damage_.empty() && storm <= storms_; ++storm) weather(storm);
     return damage_;
   }
-  /// Expects that the program does no damage, and that it does some without its guard.
-  void expect_no_damage_but_without_guard(Recipe recipe) {
-    EXPECT_EQ(damage_of(recipe), "");
-    recipe.program += "_unguarded";
-    EXPECT_NE(damage_of(recipe), "") << "the troubles are too small";
-  }
 
- private:
-  /// A program on a host of its own.
-  using Host = Program;
-
-  /// Does all there is at this step of the program, or command of it. Returns false if it has no such.
+  /// Makes each trouble at this step or command of the program. Returns false if it has none of that number.
   bool is_troubled_at(int number, bool is_command) {
     const auto place =
         " at " + std::string(is_command ? "command " : "step ") + std::to_string(number);
@@ -75,19 +138,19 @@ class Recipes : public ::testing::Test {
     };
     {
       trouble_ = "killed" + place;
-      Host first, second;
+      Host first{{}, true}, second;
       if (!stops(first)) return false;
       first.kill();
       proxy_.deliver_held();
-      expect_soon([&] { return redis_.info("connected_clients") == 1; });
-      end_lease();
+      await_last_commands();
+      redis_lock::reset_all(server_.uri("command_timeout=1m"));  // as if its leases had ended
       run(second);
     }
     look();
     int last = is_command && storms_ == 0 ? 0 : 1;
     for (int other = 0; other <= last && damage_.empty(); ++other) {
       trouble_ = "overtaken" + place + ", by another host until its step " + std::to_string(other);
-      Host first, second;
+      Host first{{}, true}, second;
       (void)stops(first);
       end_lease();
       if (other == 0) {
@@ -103,7 +166,7 @@ class Recipes : public ::testing::Test {
     }
     if (damage_.empty()) {
       trouble_ = "Redis restarts" + place;
-      Host host;
+      Host host{{}, true};
       (void)stops(host);
       server_.restart();
       proxy_.deliver_held();
@@ -114,7 +177,7 @@ class Recipes : public ::testing::Test {
       trouble_ = "no reply" + place;
       begin();
       proxy_.inject("", Fault::lose_reply, 1, number - 1);
-      Host host;
+      Host host{{}, true};
       run(host);
       proxy_.withdraw_faults();
       look();
@@ -129,6 +192,7 @@ class Recipes : public ::testing::Test {
     const auto up_to = [&](int most) { return std::uniform_int_distribution{0, most}(random); };
     begin();
     std::array<Host, 3> hosts;
+    hosts[0].is_first = true;
     for (auto& host : hosts) start(host);
     for (int i = 0; i < 10; ++i) {
       auto& host = hosts.at(static_cast<std::size_t>(up_to(2)));
@@ -149,32 +213,20 @@ class Recipes : public ::testing::Test {
     end_lease();  // of those that were killed
     for (auto& host : hosts) host.resume();
     for (auto& host : hosts) finish(host);
-    Host last;
+    Host last{{}, true};
     run(last);
     look();
   }
 
-  /// Makes Redis and the database as they were.
+  /// Waits until Redis has run all that the hosts have sent before they ended.
+  void await_last_commands() {
+    expect_soon([&] { return proxy_.open() == 0 && redis_.info("connected_clients") == 1; });
+  }
   void begin() {
+    await_last_commands();
     redis_.command("FLUSHALL");
     std::filesystem::remove(file_);
-    (void)query(recipe_.schema);
-  }
-  void start(Host& host, int stop_at = 0) {
-    host.start(
-        {"env", "STOP_AT=" + std::to_string(stop_at), "DATABASE=" + file_,
-         "REDIS_URL=" + proxy_.uri("command_timeout=2s&retry_for=10s"), RECIPES + recipe_.program},
-        folder_.path() + "/output");
-  }
-  [[nodiscard]] bool stops_at_step(Host& host, int step) {
-    start(host, step);
-    siginfo_t state{};
-    const auto looks = [&] {
-      constexpr int what = WSTOPPED | WEXITED | WNOWAIT | WNOHANG;
-      return ::waitid(P_PID, static_cast<id_t>(host.pid()), &state, what) != 0 || state.si_pid != 0;
-    };
-    expect_soon(looks);
-    return state.si_code == CLD_STOPPED;
+    (void)query("PRAGMA synchronous = OFF;" + recipe_.schema);
   }
   [[nodiscard]] bool stops_at_command(Host& host, int command) {
     proxy_.hold(command);
@@ -185,15 +237,16 @@ class Recipes : public ::testing::Test {
     return proxy_.holds();
   }
   void pause(Host& host) const {
-    for (host.pause(); is_writing(); host.pause()) {
+    if (host.has_ended()) return;
+    for (host.pause(); is_in_a_statement(); host.pause()) {
       host.resume();
       std::this_thread::sleep_for(1ms);
     }
   }
-  /// Whether a program is in the midst of a change. Stopped there, it would stop all others, which a database server prevents.
-  [[nodiscard]] bool is_writing() const {
+  /// Whether a program is inside a statement. Stopped there, it would stop all others, which a database server prevents.
+  [[nodiscard]] bool is_in_a_statement() const {
     try {
-      (void)query("BEGIN IMMEDIATE; ROLLBACK");
+      (void)query("BEGIN EXCLUSIVE; ROLLBACK");
       return false;
     } catch (const std::runtime_error&) {
       return true;
@@ -201,14 +254,14 @@ class Recipes : public ::testing::Test {
   }
   /// Does what the end of a lease does to a Lock. The lease of a SharedLock must end by itself: its readers look at the clock.
   void end_lease() {
-    const redis_lock::Client client{server_.endpoint()};
+    const redis_lock::Client client{server_.uri("command_timeout=1m")};
     for (const auto& key : redis_.command("KEYS", "lock:*").elements)
       redis_lock::Lock{client, key.text.substr(5)}.reset();
   }
   /// Waits until the program has ended, or waits for a lock.
   void go_on(Host& host) {
     host.resume();
-    expect_soon([&] { return host.has_ended() || redis_.info("blocked_clients") > 0; });
+    expect_soon([&] { return host.has_ended() || has_waiter(); });
   }
   void finish(Host& host) {
     host.resume();
@@ -227,30 +280,14 @@ class Recipes : public ::testing::Test {
       damage_ = trouble_ + ": a program hangs";
   }
   void look() {
+    for (const bool is_first : {true, false}) {
+      Host host{{}, is_first};
+      if (recipe_.arguments[0] != recipe_.arguments[1]) run(host);  // no host does the other's work
+    }
     if (!damage_.empty()) return;
     const auto record = query(recipe_.query);
-    if (record != recipe_.right) damage_ = trouble_ + ": " + record;
+    if (record != recipe_.right) damage_ = trouble_ + ": the record is " + record;
   }
-  /// Returns the rows, each with a semicolon behind it.
-  [[nodiscard]] std::string query(const std::string& sql) const {
-    sqlite3* database = nullptr;
-    sqlite3_open(file_.c_str(), &database);
-    const std::unique_ptr<sqlite3, decltype(&sqlite3_close)> owned{database, &sqlite3_close};
-    std::string rows;
-    const auto add = [](void* to, int count, char** values, char**) {
-      for (int i = 0; i < count; ++i)
-        static_cast<std::string*>(to)
-            ->append(i == 0 ? "" : " ")
-            .append(values[i] ? values[i] : "-");
-      static_cast<std::string*>(to)->append(";");
-      return 0;
-    };
-    if (sqlite3_exec(database, sql.c_str(), add, &rows, nullptr) != SQLITE_OK)
-      throw std::runtime_error(sql + ": " + sqlite3_errmsg(database));
-    return rows;
-  }
-
-  RedisServer server_{any_transport, {"--appendonly", "yes"}};
   Redis redis_{server_.endpoint()};
   Proxy proxy_{server_.endpoint()};
   TemporaryFolder folder_;
@@ -260,55 +297,94 @@ class Recipes : public ::testing::Test {
     return number ? static_cast<unsigned>(std::atoi(number)) : 0;
   }();
   Recipe recipe_;
+  bool is_stormy_ = false;
   std::string trouble_, damage_;
 };
 
 TEST_F(Recipes, StockSellsOnce) {
-  expect_no_damage_but_without_guard({"stock", "", "SELECT id, sold FROM sale", "1 1;2 0;3 1;"});
+  expect_no_damage_but_without({"once"},
+                               {"stock", "", "SELECT id, sold FROM sale", "1 1;2 0;3 1;"});
 }
 
 TEST_F(Recipes, LeaderGivesEachJobOnce) {
-  expect_no_damage_but_without_guard({"leader",
-                                      "CREATE TABLE job(id INTEGER PRIMARY KEY, worker TEXT);"
-                                      "CREATE TABLE record(job, worker);"
-                                      "CREATE TRIGGER give AFTER UPDATE OF worker ON job"
-                                      " BEGIN INSERT INTO record VALUES (new.id, new.worker); END;",
-                                      "SELECT job, worker FROM record ORDER BY job",
-                                      "1 worker-1;2 worker-2;3 worker-1;"});
+  expect_no_damage_but_without(
+      {"condition"},
+      {"leader",
+       "CREATE TABLE job(id INTEGER PRIMARY KEY, worker TEXT);"
+       "CREATE TABLE record(job, worker);"
+       "CREATE TRIGGER give AFTER UPDATE OF worker ON job"
+       " BEGIN INSERT INTO record VALUES (new.id, new.worker); END;",
+       "SELECT job, worker FROM record ORDER BY job", "1 worker-1;2 worker-2;3 worker-1;"});
 }
 
-TEST_F(Recipes, WorkerImportsOnce) {
-  expect_no_damage_but_without_guard(
-      {"worker",
-       "CREATE TABLE file(id INTEGER PRIMARY KEY, imported INTEGER DEFAULT 0);"
-       "CREATE TABLE record(file);"
-       "CREATE TRIGGER import AFTER UPDATE OF imported ON file"
-       " BEGIN INSERT INTO record VALUES (new.id); END;",
-       "SELECT file FROM record ORDER BY file", "1;2;3;"});
+const Recipe worker{"worker",
+                    "CREATE TABLE file(id INTEGER PRIMARY KEY, imported INTEGER DEFAULT 0);"
+                    "CREATE TABLE record(file);"
+                    "CREATE TRIGGER import AFTER UPDATE OF imported ON file"
+                    " BEGIN INSERT INTO record VALUES (new.id); END;",
+                    "SELECT file FROM record ORDER BY file", "1;2;3;"};
+
+TEST_F(Recipes, WorkerImportsOnce) { expect_no_damage_but_without({"condition"}, worker); }
+
+TEST_F(Recipes, WaitingWorkerEndsOnSigterm) {
+  const auto ends_within = [&](const std::string& program, std::chrono::milliseconds time) {
+    begin({program, "", "", ""});
+    redis_lock::Lock held{server_.uri("command_timeout=1m"), "import"};
+    held.lock();
+    Host host;
+    start(host);
+    EXPECT_TRUE(eventually([&] { return has_waiter(); }));
+    ::kill(host.pid(), SIGTERM);
+    return eventually([&] { return host.has_ended(); }, time) && host.exit()->code == 0;
+  };
+  EXPECT_TRUE(ends_within("worker", patience));
+  EXPECT_FALSE(ends_within("worker_without_token", 300ms));
 }
 
-TEST_F(Recipes, AccountHasEachTransferOnce) {
-  expect_no_damage_but_without_guard(
-      {"fencing",
-       "CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER, last INTEGER, fence INTEGER);"
-       "CREATE TABLE record(transfer, change);"
-       "CREATE TRIGGER book AFTER UPDATE OF balance ON account"
-       " BEGIN INSERT INTO record VALUES (new.last, new.balance - old.balance); END;",
-       "SELECT transfer, change FROM record", "1 30;2 -20;3 50;", false});
+Recipe fencing(const std::string& way) {
+  return {
+      "fencing",
+      "CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER, last INTEGER, fence INTEGER);"
+      "CREATE TABLE record(transfer, change);"
+      "CREATE TRIGGER book AFTER UPDATE OF balance ON account"
+      " BEGIN INSERT INTO record VALUES (new.last, new.balance - old.balance); END;",
+      "SELECT transfer, change FROM record",
+      "1 30;2 -20;",
+      {way, way}};
+}
+
+TEST_F(Recipes, FencedLockBooksOnce) { expect_no_damage_but_without({"fence"}, fencing("lock")); }
+TEST_F(Recipes, FencedCallOnceBooksOnce) {
+  expect_no_damage_but_without({"fence"}, fencing("once"));
+}
+TEST_F(Recipes, CountingDatabaseBooksOnce) {
+  expect_no_damage_but_without({"fence"}, fencing("count"));
+}
+
+TEST_F(Recipes, InvoiceNumbersHaveNoGapsOrRepetitions) {
+  expect_no_damage_but_without(
+      {"unique"},
+      {"invoice",
+       "",
+       "SELECT number FROM invoice ORDER BY number; SELECT sale FROM invoice ORDER BY sale",
+       "1;2;71;72;",
+       {"71", "72"}});
 }
 
 TEST_F(Recipes, CustomersAreToldNoOldPrice) {
-  expect_no_damage_but_without_guard(
-      {"dogpile", "", "SELECT DISTINCT told >= price FROM quote", "1;"});
+  expect_no_damage_but_without(
+      {"invalidate"},
+      {"dogpile", "", "SELECT DISTINCT told FROM quote WHERE time = 'after'", "101;"});
 }
 
 TEST_F(Recipes, ReadersShowNoHalves) {
-  expect_no_damage_but_without_guard(
-      {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
+  expect_no_damage_but_without(
+      {"check"}, {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
 }
 
 TEST_F(Recipes, BillingChargesOnce) {
-  expect_no_damage_but_without_guard(
+  expect_no_damage_but_without(
+      {"version", "key"},
       {"billing",
        "CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER, charged INTEGER DEFAULT 0,"
        " version INTEGER DEFAULT 0);"
@@ -316,7 +392,27 @@ TEST_F(Recipes, BillingChargesOnce) {
        "CREATE TRIGGER charge AFTER UPDATE OF balance ON account"
        " BEGIN INSERT INTO record VALUES (new.id, new.balance - old.balance); END;",
        "SELECT account, change FROM record ORDER BY account; SELECT amount FROM payment",
-       "1 -10;2 -10;10;10;", false});
+       "1 -10;2 -10;10;10;",
+       {"20261218", "20261218"},
+       false});
+}
+
+TEST_F(Recipes, FourExportsRunAtOnceDespiteARestart) {
+  const auto most_at_once = [&](const std::string& program) {
+    begin({program, "", "", ""});
+    std::array<Host, 4> running;
+    for (auto& host : running) EXPECT_TRUE(stops_at_step(host, 2));
+    server_.restart();
+    Host fifth;
+    start(fifth);
+    EXPECT_TRUE(eventually([&] { return fifth.has_ended() || has_waiter(); }));
+    for (auto& host : running) host.resume();
+    for (auto& host : running) EXPECT_TRUE(eventually([&] { return host.has_ended(); }));
+    EXPECT_TRUE(eventually([&] { return fifth.has_ended(); }) && fifth.exit()->code == 0);
+    return query("SELECT most FROM export");
+  };
+  EXPECT_EQ(most_at_once("exports"), "4;");
+  EXPECT_EQ(most_at_once("exports_without_permit"), "5;");
 }
 
 }  // namespace
