@@ -120,22 +120,22 @@ TEST_F(LeaderElection, TellsEachTermOfAnInstanceWithAName) {
   Lock other{client, name, with(&Options::id, "host-1")};
   other.lock();
   Notes<std::string> others;
-  std::promise<void> made;
+  std::promise<void> unused;
   std::optional<Leader> leader;
   std::atomic<bool> is_destroyed{false};
-  const auto on_other = [&, is_made = made.get_future().share()](const std::string& id) {
-    is_made.wait();
+  const auto on_other = [&, is_unused = unused.get_future().share()](const std::string& id) {
     others.add(id);
     if (others.size() < 2) return;
+    is_unused.wait();
     leader.reset();  // which is allowed here
     is_destroyed = true;
   };
   leader.emplace(client, name, leading(), told(), on_other);
-  made.set_value();
   ASSERT_TRUE(eventually([&] { return others.size() == 1; }));
   other.unlock();
   ASSERT_TRUE(terms_are(1));
   leader->set_eligible(false);
+  unused.set_value();
   other.lock();
   ASSERT_TRUE(eventually([&] { return is_destroyed.load(); }));
   EXPECT_THAT(others.values(), ElementsAre("host-1", "host-1"));
@@ -376,18 +376,46 @@ TEST_F(LeaderStop, MayBeTheEndOfTheLeaderInItsFunction) {
   std::unique_ptr<Leader> leader;
   std::promise<void> made;
   std::atomic<bool> returns{false};
-  const auto alive = std::make_shared<bool>(true), of_on_other = std::make_shared<bool>(true);
+  const auto alive = std::make_shared<bool>(true);
   const auto end = [&, alive, is_made = made.get_future().share()](std::stop_token stop, auto) {
     is_made.wait();
     leader.reset();
     EXPECT_FALSE(redis.exists(key));
-    EXPECT_EQ(of_on_other.use_count(), 1) << "on_other is not called any more";
     returns = stop.stop_requested() && *alive;
   };
-  leader = std::make_unique<Leader>(client, name, end, told(), [of_on_other](const auto&) {});
+  leader = std::make_unique<Leader>(client, name, end, told());
   made.set_value();
   EXPECT_TRUE(eventually([&] { return returns && alive.use_count() == 2; }))
       << "what the thread uses goes with it";
+}
+
+TEST_F(LeaderStop, InItsFunctionWaitsForOnOther) {
+  Lock other{client, name};
+  other.lock();
+  std::optional<Leader> leader;
+  std::atomic<bool> is_told{false}, has_returned{false};
+  Notes<bool> returned_before_the_end;
+  const auto on_other = [&](const std::string&) {
+    is_told = true;
+    EXPECT_TRUE(terms_are(1) && eventually([&] { return !other.locked(); }));
+    std::this_thread::sleep_for(50ms);  // in which a destructor that does not wait would return
+    has_returned = true;
+  };
+  std::promise<void> made;
+  const auto alive = std::make_shared<bool>(true);
+  const auto end = [&, alive, is_made = made.get_future().share()](auto, std::uint64_t term) {
+    is_made.wait();
+    terms.add(term);
+    leader.reset();
+    returned_before_the_end.add(has_returned);
+  };
+  leader.emplace(client, name, end, told(), on_other);
+  made.set_value();
+  ASSERT_TRUE(eventually([&] { return is_told.load(); }));
+  other.unlock();
+  ASSERT_TRUE(eventually([&] { return has_returned && alive.use_count() == 2; }))
+      << "its thread ends";
+  EXPECT_THAT(returned_before_the_end.values(), ElementsAre(true));
 }
 
 /// A pause of the process, after which the watching thread has not run yet.
