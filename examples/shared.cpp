@@ -2,8 +2,8 @@
 // articles of one version with the prices of another, even if it was paused while it read them.
 //
 // Prints:
+//   articles of version 0, prices of version 0
 //   version 1 is built
-//   articles of version 1, prices of version 1
 
 #include <chrono>
 #include <iostream>
@@ -26,8 +26,8 @@ std::pair<std::string, std::string> read(redis_lock::SharedLock& catalogue,
                                          redis_lock::Cache& data) {
   for (;;) {
     const std::shared_lock reading{catalogue};  // others read at the same time
-    auto articles = data.get("articles").value_or("none");
-    auto prices = data.get("prices").value_or("none");
+    auto articles = data.get("articles").value_or("0");
+    auto prices = data.get("prices").value_or("0");
     try {
       catalogue.throw_if_lost();  // after the last read, and before you use the data
       return {articles, prices};
@@ -55,11 +55,10 @@ int main(int argc, char** argv) try {
   options.expire = 500ms;  // how long a reader or writer that has died delays the others
   redis_lock::SharedLock catalogue{client, "catalogue", options};
   redis_lock::Cache data{client, "catalogue:"};  // get("prices") reads the key catalogue:prices
-  build(catalogue, data);
   const auto [articles, prices] = read(catalogue, data);
-
   shown.run("INSERT INTO shown VALUES (?, ?)", articles, prices);
   std::cout << "articles of version " << articles << ", prices of version " << prices << '\n';
+  build(catalogue, data);
 } catch (const std::exception& error) {
   std::cerr << "shared: " << error.what() << '\n';
   return 1;

@@ -58,6 +58,8 @@ redis_lock_recipe_without(fencing fence "last = ? WHERE fence = ?" "last = ? WHE
 redis_lock_recipe_without(invoice unique "number INTEGER UNIQUE" "number INTEGER")
 redis_lock_recipe_without(leader condition " AND worker IS NULL\", worker" "\", worker")
 redis_lock_recipe_without(shared check "catalogue.throw_if_lost();" "")
+redis_lock_recipe_without(shared script [[catalogue.guarded_eval("redis.call('MSET', KEYS[1], ARGV[1], ]]
+  [[catalogue.guarded_set("catalogue:articles", std::to_string(version)); catalogue.guarded_eval("redis.call('SET', ]])
 redis_lock_recipe_without(stock once [[guarded_once("order:{screws}:" + order, 7 * 24h, ]] "guarded_eval(")
 redis_lock_recipe_without(worker condition " AND imported = 0\", file" "\", file")
 redis_lock_recipe_without(worker token "if (!lock.lock(stop)) return;" "lock.lock();")

@@ -147,7 +147,8 @@ class Recipes : public ::testing::Test {
       run(second);
     }
     look();
-    int last = is_command && storms_ == 0 ? 0 : 1;
+    const bool is_long = storms_ > 0;
+    int last = is_long ? 1 : is_command ? 0 : 2;  // a long run goes on to the other's last step
     for (int other = 0; other <= last && damage_.empty(); ++other) {
       trouble_ = "overtaken" + place + ", by another host until its step " + std::to_string(other);
       Host first{{}, true}, second;
@@ -155,7 +156,7 @@ class Recipes : public ::testing::Test {
       end_lease();
       if (other == 0) {
         run(second);
-      } else if (stops_at_step(second, other)) {
+      } else if (stops_at_step(second, other) && is_long) {
         ++last;
       }
       proxy_.deliver_held();
@@ -164,7 +165,7 @@ class Recipes : public ::testing::Test {
       finish(first);
       look();
     }
-    if (damage_.empty()) {
+    if (damage_.empty() && (is_command || is_long)) {
       trouble_ = "Redis restarts" + place;
       Host host{{}, true};
       (void)stops(host);
@@ -265,8 +266,12 @@ class Recipes : public ::testing::Test {
   }
   void finish(Host& host) {
     host.resume();
-    expect_soon([&] { return host.has_ended(); });
-    if (recipe_.is_restarted && host.has_ended() && host.exit()->code != 0) run(host);
+    expect_soon([&] {
+      if (!host.has_ended()) return false;
+      if (!recipe_.is_restarted || host.exit().value_or(Exit{0}).code == 0) return true;
+      start(host);
+      return false;
+    });
   }
   void run(Host& host) {
     start(host);
@@ -277,7 +282,7 @@ class Recipes : public ::testing::Test {
   template <class Condition>
   void expect_soon(const Condition& condition) {
     if (damage_.empty() && !eventually(condition, 2 * patience))
-      damage_ = trouble_ + ": a program hangs";
+      damage_ = trouble_ + ": a program hangs, or keeps failing";
   }
   void look() {
     for (const bool is_first : {true, false}) {
@@ -379,7 +384,7 @@ TEST_F(Recipes, CustomersAreToldNoOldPrice) {
 
 TEST_F(Recipes, ReadersShowNoHalves) {
   expect_no_damage_but_without(
-      {"check"}, {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
+      {"check", "script"}, {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
 }
 
 TEST_F(Recipes, BillingChargesOnce) {
