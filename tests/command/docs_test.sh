@@ -98,6 +98,7 @@ expect_completed "500ms 5m 5s " redis-lock run --wait 5
 expect_completed "12h " redis-lock once --every 12
 expect_completed "unix:// " redis-lock run --uri u
 expect_completed "mkdir " redis-lock run name -- mkdi
+expect_completed "mkdir " redis-lock run -- -name -- mkdi
 expect_completed "" redis-lock list -- mkdi
 expect "what follows the name" "$(completed_in_bash redis-lock run --wait 5s name "")" "-- "
 expect "what follows the name of once" "$(completed_in_bash redis-lock once name "")" "-- "

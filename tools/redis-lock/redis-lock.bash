@@ -23,6 +23,9 @@ _redis_lock() {
   for ((i = 2; i < cword; i++)); do
     case ${words[i]} in
       --)
+        if ((i + 1 < cword)) && [[ ${words[i + 1]} == -* ]]; then  # the name, which has a -- of its own
+          ((i += 2, i < cword)) || return
+        fi
         [[ $subcommand != run && $subcommand != once ]] || _command_offset $((i + 1))
         return
         ;;

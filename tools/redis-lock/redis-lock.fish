@@ -10,7 +10,12 @@ end
 function __redis_lock_command
   set -l words (commandline -opc)
   set -l separator (contains -i -- -- $words); and contains -- $words[2] run once; or return
-  complete -C (string join ' ' -- (string escape -- $words[(math $separator + 1)..]) (commandline -ct))
+  set -e words[1..$separator]
+  if string match -q -- '-*' "$words[1]"  # the name, which has a -- of its own
+    test "$words[2]" = --; or return
+    set -e words[1..2]
+  end
+  complete --do-complete=(string join ' ' -- (string escape -- $words) (commandline -ct))
 end
 
 function __redis_lock_option

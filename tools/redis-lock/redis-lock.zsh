@@ -5,20 +5,20 @@ _redis-lock() {
   local duration=':duration:(500ms 5s 30s 1m 5m 1h)' name='1:name of the lock: '
   local -a options=(
     '--help[explain]'
-    '(--uri-file)--uri[where Redis is]:URI:compadd -S "" redis\:// rediss\:// unix\://'
-    '(--uri)--uri-file[file with the URI]:file:_files'
-    '--key-prefix[prefix of the keys of locks]:prefix: '
-    '--signal-prefix[prefix of the keys of signals]:prefix: '
+    '(--uri-file)--uri=[where Redis is]:URI:compadd -S "" redis\:// rediss\:// unix\://'
+    '(--uri)--uri-file=[file with the URI]:file:_files'
+    '--key-prefix=[prefix of the keys of locks]:prefix: '
+    '--signal-prefix=[prefix of the keys of signals]:prefix: '
   )
   local -a running=(
-    '(-w --wait -n --no-wait)'{-w,--wait}"[give up after that long]$duration"
+    '(-w --wait -n --no-wait)'{-w+,--wait=}"[give up after that long]$duration"
     '(-w --wait -n --no-wait)'{-n,--no-wait}'[do not wait]'
-    '(-E --conflict-exit-code)'{-E,--conflict-exit-code}'[exit status if another holder has it]:status: '
-    "--expire[the lease]$duration"
-    "--grace[time from TERM to KILL after a loss]$duration"
+    '(-E --conflict-exit-code)'{-E+,--conflict-exit-code=}'[exit status if another holder has it]:status: '
+    "--expire=[the lease]$duration"
+    "--grace=[time from TERM to KILL after a loss]$duration"
     '--single-child[pass signals to the command only]'
     '--fencing[take a fencing token]'
-    '--fence-prefix[prefix of the key that counts the tokens]:prefix: '
+    '--fence-prefix=[prefix of the key that counts the tokens]:prefix: '
     '--hide-url[remove REDIS_URL from the environment]'
     "$name"
   )
@@ -35,14 +35,17 @@ _redis-lock() {
   ((CURRENT--))
   local separator=${words[(i)--]}
   if [[ $words[1] == (run|once) ]] && ((separator < CURRENT)); then
+    if ((separator + 1 < CURRENT)) && [[ $words[separator+1] == -* ]]; then  # the name, which has a -- of its own
+      ((separator += 2, separator < CURRENT)) || return
+    fi
     shift $separator words
     ((CURRENT -= separator))
     _normal
     return
   fi
   case $words[1] in
-    run) options+=($running "--at-least[hold the lock at least that long]$duration" '--slots[run that many commands at once]:number: ') ;;
-    once) options+=($running '--every[the period]:period:(1h 12h 6d)') ;;
+    run) options+=($running "--at-least=[hold the lock at least that long]$duration" '--slots=[run that many commands at once]:number: ') ;;
+    once) options+=($running '--every=[the period]:period:(1h 12h 6d)') ;;
     list) options+=($printing) ;;
     show) options+=($printing $kinds $name) ;;
     reset) options+=($kinds '--yes[do not ask]' '--all[free all]' $name) ;;
