@@ -272,36 +272,153 @@ time.sleep(60))";
   EXPECT_EQ(child.exit_code(), 7);
 }
 
-TEST_F(DependableRun, TellsTheRunningStepAtMostOnce) {
-  std::ofstream{file("step.py")} << R"(
-import os, signal, time
-told = []
+/// A command with a step, `./step`, that counts the signals which it gets until go().
+class RunningStep : public DependableRun {
+ protected:
+  RunningStep() {
+    write_program("step", R"(
 for number in (signal.SIGTERM, signal.SIGINT):
-  signal.signal(number, lambda number, frame: told.append(number))
+  signal.signal(number, lambda *_: open("heard", "w"))
+count, counted = os.pipe2(os.O_NONBLOCK)
+signal.set_wakeup_fd(counted)
 open("ready", "w")
 while not os.path.exists("go"): time.sleep(0.01)
-open("new", "w").write(f"told {len(told)}")
-os.rename("new", "told"))";
-  const std::string traps = "trap 'echo stop' TERM INT; ", step = "python3 step.py; true";
-  const std::string passes_on =
-      "timeout --foreground 60 ";  // without it, timeout may tell it twice
+os.write(counted, b".")
+open("new", "w").write(str(len(os.read(count, 100)) - 1))
+os.rename("new", "told"))");
+  }
+
+  void write_program(const std::string& base, const std::string& python) const {
+    std::ofstream{file(base)} << "#!/usr/bin/python3 -S\nimport os, signal, time" << python;
+    std::filesystem::permissions(file(base), std::filesystem::perms::owner_all);
+  }
+  [[nodiscard]] Child started(const Words& words) const {
+    for (const auto* const each : {"ready", "heard", "go", "told"})
+      std::filesystem::remove(file(each));
+    auto child = start(words);
+    EXPECT_TRUE(exists("ready")) << err();
+    return child;
+  }
+  /// Returns how often the step was told. One signal too many has a moment to arrive.
+  [[nodiscard]] std::string times_told(bool is_expected) const {
+    if (is_expected && !exists("heard")) return "never";
+    std::this_thread::sleep_for(100ms);
+    go();
+    return exists("told") ? content_of(file("told")) : "killed";
+  }
+};
+
+TEST_F(RunningStep, IsToldAtMostOnce) {
+  const std::string traps = "trap 'echo stop' TERM INT; ", step = "./step; true";
   for (const auto& [script, times] :
-       {std::pair{traps + step, 0}, {passes_on + step, 1}, {step, 1}}) {
+       {std::pair{traps + step, 0}, {"timeout 60 " + step, 1}, {step, 1}}) {
     for (const std::string shell : {"/bin/sh", "/bin/bash"}) {
       for (const int signal : {SIGTERM, SIGINT}) {
-        for (const auto* const each : {"ready", "go", "told"}) std::filesystem::remove(file(each));
-        auto child = start({"run", name, "--", shell, "-c", script});
-        ASSERT_TRUE(exists("ready"));
+        auto child = started({"run", name, "--", shell, "-c", script});
         child.kill(signal);
-        std::this_thread::sleep_for(200ms);
-        go();
-        ASSERT_TRUE(exists("told"));
-        EXPECT_EQ(content_of(file("told")), "told " + std::to_string(times))
+        EXPECT_EQ(times_told(times > 0), std::to_string(times))
             << shell << ": " << script << ", " << signal;
         (void)child.wait();
       }
     }
   }
+}
+
+TEST_F(RunningStep, IsLeftToATrapBehindTimeout) {
+  auto child = started({"run", name, "--", "timeout", "-s", "KILL", "60", "sh", "-c",
+                        "trap 'exit 3' TERM; ./step; while :; do sleep 0.01; done"});
+  child.kill(SIGTERM);
+  EXPECT_EQ(times_told(false), "0");
+  EXPECT_EQ(child.exit_code(), 3);
+}
+
+TEST_F(RunningStep, IsLeftToAProgramThatTakesTheSignal) {
+  const std::string step = "\nstep = os.spawnl(os.P_NOWAIT, './step', 'step')";
+  const std::string block = "\nsignal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])";
+  const std::string says = "\nopen('takes', 'w').write(str(os.getpid()))";
+  const std::string waits = "\nos.waitpid(step, 0)\nos._exit(0)";
+  // Python itself catches INT, and not TERM.
+  const std::string plain = "\nsignal.signal(signal.SIGINT, signal.SIG_DFL)";
+  for (const auto& way :
+       {"\nsignal.signal(signal.SIGINT, lambda *_: 0)" + says, plain + block + says,
+        plain + block + says + "\nsignal.sigwait([signal.SIGINT])"}) {
+    std::filesystem::remove(file("takes"));
+    write_program("parent", step + way + waits);
+    auto child = started({"run", name, "--", "./parent"});
+    const auto sleeps_in = "/proc/" + std::to_string(pid_in("takes")) + "/wchan";
+    ASSERT_TRUE(eventually([&] { return content_of(sleeps_in).find("wait") != way.npos; })) << way;
+    child.kill(SIGINT);
+    EXPECT_EQ(times_told(false), "0") << way;
+    EXPECT_EQ(child.exit_code(), 0) << way;
+  }
+}
+
+TEST_F(RunningStep, IsToldOnceBehindAWrapper) {
+  // What timeout(1) does, so slowly that the step can tell the signals apart.
+  const std::string wrapper = R"(
+def pass_on(number, frame):
+  signal.signal(number, signal.SIG_IGN)
+  for receiver, sent in (step, number), (0, number), (0, signal.SIGCONT):
+    os.kill(receiver, sent)
+    time.sleep(0.02)
+os.setpgid(0, 0)
+signal.signal(signal.SIGTERM, pass_on)
+step = os.spawnl(os.P_NOWAIT, "./step", "step")
+os.waitpid(step, 0))";
+  for (const auto* const each : {"timeout", "sudo"}) write_program(each, wrapper);
+  for (const auto& words : {run({}, "exec ./timeout"), run({}, "exec ./sudo"),
+                            run({"--single-child"}, "exec ./timeout")}) {
+    auto child = started(words);
+    child.kill(SIGTERM);
+    EXPECT_EQ(times_told(true), "1") << words[1] << ' ' << words.back();
+    EXPECT_EQ(child.exit_code(), 0);
+  }
+  auto child = started(run({"--expire", "3s"}, "exec ./sudo"));
+  redis.command("DEL", key);
+  EXPECT_EQ(times_told(true), "1") << "after a loss";
+  EXPECT_EQ(child.exit_code(), 75);
+}
+
+TEST_F(RunningStep, IsKilledByATimeoutThatKillsLater) {
+  for (const std::string options : {"-k 0.1", "-s TERM --kill-after=0.1"}) {
+    auto child = started(run({}, "exec timeout " + options + " 600 ./step"));
+    child.kill(SIGTERM);
+    EXPECT_EQ(death_of(child), SIGKILL) << options;
+  }
+}
+
+TEST_F(RunningStep, EndsBeforeTheLockIsReleased) {
+  // Each shell ends at the signal. All but the first catch it, and do not pass it on.
+  for (const auto& [script, signal] : {std::pair{"./step; true", SIGTERM},
+                                       {"trap true EXIT; ./step; true", SIGTERM},
+                                       {"trap true EXIT; ./step; true", SIGHUP},
+                                       {"trap 'exit 143' TERM; setsid ./step & wait", SIGTERM}}) {
+    auto child = started({"run", "--grace", "1m", name, "--", "bash", "-c", script});
+    child.kill(signal);
+    ASSERT_TRUE(exists("heard")) << script;
+    std::this_thread::sleep_for(100ms);  // a release that is too early has a moment, too
+    EXPECT_FALSE(is_free()) << script;
+    EXPECT_EQ(times_told(true), "1") << script;
+    EXPECT_EQ(status_of(child), 128 + signal) << script;
+    EXPECT_TRUE(is_free());
+  }
+}
+
+TEST_F(RunningStep, IsEndedThoughItsFirstThreadHasEnded) {
+  write_program("threads", R"(
+import ctypes, threading
+def work():
+  while ") Z " not in open("/proc/self/stat").read(): time.sleep(0.01)
+  open("pid", "w").write(str(os.getpid()))
+  open("ready", "w")
+  time.sleep(60)
+threading.Thread(target=work).start()
+ctypes.CDLL(None).pthread_exit(None))");
+  auto child = started(harsh("./threads; true", "3s"));
+  const auto status = "/proc/" + std::to_string(pid_in("pid")) + "/status";
+  redis.command("DEL", key);
+  EXPECT_EQ(child.exit_code(), 75);
+  EXPECT_THAT(content_of(status), Not(HasSubstr("Threads:\t2")));
 }
 
 TEST_F(DependableRun, IsEndedByAnAlarmThatItInherits) {

@@ -78,7 +78,7 @@ class Guard {
         socket_(socket),
         grace_(grace),
         has_terminal_(has_terminal),
-        signals_all_(!has_terminal && !single_child) {}
+        signals_command_only_(has_terminal || single_child) {}
 
   [[noreturn]] void run() {
     ::prctl(PR_SET_CHILD_SUBREAPER, 1);
@@ -160,10 +160,8 @@ class Guard {
   }
 
   void send(int signal) {
-    if (!processes_) return;
-    const bool is_sent =
-        signals_all_ ? processes_->pass_on(signal) : processes_->send_to_command(signal);
-    if (!is_sent) tell({Answer::Kind::refused, signal});
+    if (processes_ && !processes_->pass_on(signal, signals_command_only_))
+      tell({Answer::Kind::refused, signal});
   }
 
   void reap() {
@@ -189,7 +187,7 @@ class Guard {
   const int socket_;
   const std::chrono::milliseconds grace_;
   const bool has_terminal_;
-  const bool signals_all_;  // that the command has started
+  const bool signals_command_only_;
   pid_t command_ = -1;
   std::optional<Processes> processes_;
 };

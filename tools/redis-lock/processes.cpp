@@ -1,23 +1,23 @@
 #include "processes.hpp"
 
 #include <dirent.h>
-#include <fcntl.h>
 #include <signal.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <algorithm>
-#include <array>
 #include <cerrno>
-#include <cstdint>
 #include <cstdio>
 #include <cstdlib>
-#include <cstring>
+#include <filesystem>
 #include <fstream>
+#include <initializer_list>
 #include <iterator>
 #include <memory>
+#include <optional>
+#include <sstream>
+#include <string>
 #include <thread>
-#include <utility>
 
 #include "message.hpp"
 
@@ -27,58 +27,129 @@ namespace {
 using Clock = std::chrono::steady_clock;
 using std::chrono::milliseconds;
 
-/// Returns whether /proc numbers processes as they are numbered here. In a container it may be that of the machine.
-bool has_own_proc() {
-  std::array<char, 32> text{};
-  return ::readlink("/proc/self", text.data(), text.size() - 1) > 0 &&
-         std::strtol(text.data(), nullptr, 10) == ::getpid();
+constexpr milliseconds between_looks{10};
+
+template <class Value>
+bool is_among(const Value& value, std::initializer_list<Value> values) {
+  return std::find(values.begin(), values.end(), value) != values.end();
 }
 
-/// Returns whether the process deals with the signal itself.
-bool handles(pid_t pid, int signal) {
-  std::ifstream status{"/proc/" + std::to_string(pid) + "/status"};
-  std::uint64_t caught = 0;
-  for (std::string line; std::getline(status, line);) {
-    if (line.rfind("SigCgt:", 0) == 0) caught = std::stoull(line.substr(7), nullptr, 16);
+bool asks_to_end(int signal) { return is_among(signal, {SIGTERM, SIGINT, SIGHUP, SIGQUIT}); }
+
+std::string path_of(pid_t pid, const char* file) {
+  return "/proc/" + std::to_string(pid) + '/' + file;
+}
+
+/// Returns an empty text if the process has gone, or if this user may not read the file.
+std::string text_of(pid_t pid, const char* file) {
+  std::ostringstream text;
+  text << std::ifstream{path_of(pid, file)}.rdbuf();
+  return text.str();
+}
+
+/// Returns the process, unless it has ended.
+std::optional<Process> look_at(pid_t pid) {
+  // "pid (any name) state parent group session …": the name may hold anything.
+  const auto text = text_of(pid, "stat");
+  const auto name = text.find('(') + 1, behind_name = text.rfind(')');
+  if (behind_name == text.npos) return std::nullopt;
+  Process process{.pid = pid, .name = text.substr(name, behind_name - name)};
+  int threads = 0;
+  const int fields = std::sscanf(
+      &text[behind_name + 1], " %c %d %d %d %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %d",
+      &process.state, &process.parent, &process.group, &process.session, &threads);
+  // A process is shown as a zombie as soon as its first thread has ended.
+  if (fields != 5 || (is_among(process.state, {'Z', 'X'}) && threads <= 1)) return std::nullopt;
+  return process;
+}
+
+std::vector<Process> living() {
+  std::vector<Process> found;
+  if (!Processes::can_be_found()) return found;
+  const std::unique_ptr<DIR, int (*)(DIR*)> folder{::opendir("/proc"), ::closedir};
+  while (const dirent* entry = folder ? ::readdir(folder.get()) : nullptr) {
+    const auto pid = static_cast<pid_t>(std::strtol(entry->d_name, nullptr, 10));
+    if (const auto process = pid > 0 ? look_at(pid) : std::nullopt) found.push_back(*process);
   }
-  const auto catches = [&](int number) { return ((caught >> (number - 1)) & 1) != 0; };
+  return found;
+}
+
+/// Returns whether the signal is in a set of /proc/<pid>/status, such as "SigCgt".
+bool has_in(const std::string& set, pid_t pid, int signal) {
+  const auto status = text_of(pid, "status");
+  const auto line = status.find('\n' + set + ':');
+  if (line == status.npos) return false;
+  return ((std::strtoull(&status[line + set.size() + 2], nullptr, 16) >> (signal - 1)) & 1) != 0;
+}
+
+bool is_shell(pid_t pid) {
+  std::error_code ignored;
+  const auto program = std::filesystem::read_symlink(path_of(pid, "exe"), ignored).filename();
+  return is_among<std::string>(program, {"sh", "dash", "bash", "ksh93", "mksh", "zsh", "busybox"});
+}
+
+/// Returns whether the process deals with the signal itself: by a handler, a signalfd or sigwait().
+bool handles(pid_t pid, int signal) {
+  const auto catches = [pid](int number) { return has_in("SigCgt", pid, number); };
   // A shell catches INT for any script, and does not obey it before its running step has ended.
-  return catches(signal) && (signal != SIGINT || catches(SIGTERM));
+  if (is_shell(pid)) return catches(signal) && (signal != SIGINT || catches(SIGTERM));
+  // During sigwait(), the signals that it waits for are not shown as blocked.
+  return catches(signal) || has_in("SigBlk", pid, signal) ||
+         text_of(pid, "wchan").find("sigtimedwait") != std::string::npos;
+}
+
+/// Returns the child of a program that only runs a command, and passes signals on to it. Returns
+/// null if this user may not signal that child.
+const Process* wrapped_by(const Process& process, const std::vector<Process>& family) {
+  if (!is_among<std::string>(process.name, {"timeout", "sudo", "su", "runuser"})) return nullptr;
+  const auto child = std::find_if(family.begin(), family.end(), [&](const Process& each) {
+    return each.parent == process.pid && ::kill(each.pid, 0) == 0;
+  });
+  return child == family.end() ? nullptr : &*child;
+}
+
+/// Returns whether this is a timeout(1) with --kill-after, whose time begins when it gets a signal.
+bool kills_later(const Process& process) {
+  if (process.name != "timeout") return false;
+  std::istringstream words{text_of(process.pid, "cmdline")};
+  std::string word;
+  std::getline(words, word, '\0');
+  while (std::getline(words, word, '\0') && word.starts_with('-')) {
+    const bool is_long = word.starts_with("--");
+    if (is_long ? word.starts_with("--k") : word.find('k') < word.find('s')) return true;
+    const bool has_value =
+        is_long ? word.starts_with("--s") && word.find('=') == word.npos : word.ends_with('s');
+    if (has_value) std::getline(words, word, '\0');
+  }
+  return false;
+}
+
+/// Sends a signal to a timeout(1), which sends it to its child, then to its whole group, and then
+/// CONT. If the child is stopped meanwhile, it gets the two as one.
+void send_through(pid_t timeout, pid_t child, int signal) {
+  const auto wait_until_stopped = [child](bool is_wanted) {
+    for (int i = 0; i < 200; ++i, std::this_thread::sleep_for(between_looks)) {
+      const auto process = look_at(child);
+      if (!process || (process->state == 'T') == is_wanted) return;
+    }
+  };
+  ::kill(child, SIGSTOP);
+  wait_until_stopped(true);
+  ::kill(timeout, signal);
+  wait_until_stopped(false);
+  if (const auto process = look_at(child); process && process->state == 'T') ::kill(child, SIGCONT);
 }
 
 }  // namespace
 
 Processes::Processes(pid_t command) : command_(command), sessions_{::getsid(0), command} {}
 
-std::vector<Processes::Process> Processes::living() {
-  std::vector<Process> found;
-  if (!has_own_proc()) return found;
-  const std::unique_ptr<DIR, int (*)(DIR*)> folder{::opendir("/proc"), ::closedir};
-  while (const dirent* entry = folder ? ::readdir(folder.get()) : nullptr) {
-    const auto pid = static_cast<pid_t>(std::strtol(entry->d_name, nullptr, 10));
-    if (pid <= 0) continue;
-    const int file =
-        ::open(("/proc/" + std::to_string(pid) + "/stat").c_str(), O_RDONLY | O_CLOEXEC);
-    if (file < 0) continue;
-    std::array<char, 512> text{};
-    const auto size = ::read(file, text.data(), text.size() - 1);
-    ::close(file);
-    // "pid (any name) state parent group session …": the name may hold anything.
-    const char* const name = size > 0 ? std::strchr(text.data(), '(') : nullptr;
-    const char* const behind_name = name ? std::strrchr(name, ')') : nullptr;
-    char state = 0;
-    Process process{pid, 0, 0, {}};
-    if (!behind_name || std::sscanf(behind_name + 1, " %c %d %*d %d", &state, &process.parent,
-                                    &process.session) != 3) {
-      continue;
-    }
-    process.name.assign(name + 1, behind_name);
-    if (state != 'Z' && state != 'X') found.push_back(std::move(process));
-  }
-  return found;
+bool Processes::can_be_found() {
+  std::error_code ignored;
+  return std::filesystem::read_symlink("/proc/self", ignored) == std::to_string(::getpid());
 }
 
-std::vector<Processes::Process> Processes::all(std::set<pid_t>& sessions) const {
+std::vector<Process> Processes::all() {
   const auto processes = living();
   std::vector<Process> family;
   const auto add_children = [&](pid_t parent) {
@@ -89,54 +160,78 @@ std::vector<Processes::Process> Processes::all(std::set<pid_t>& sessions) const 
   for (std::size_t i = 0; i < family.size(); ++i) add_children(family[i].pid);
 
   std::set<pid_t> members{command_};
-  for (std::size_t known = 0; known != members.size() + sessions.size();) {
-    known = members.size() + sessions.size();
-    for (const auto& [pid, parent, session, name] : family) {
-      if (members.count(pid) + members.count(parent) + sessions.count(session) == 0) continue;
-      members.insert(pid);
-      sessions.insert(session);
+  for (std::size_t known = 0; known != members.size() + sessions_.size();) {
+    known = members.size() + sessions_.size();
+    for (const auto& each : family) {
+      if (members.count(each.pid) + members.count(each.parent) + sessions_.count(each.session) == 0)
+        continue;
+      members.insert(each.pid);
+      sessions_.insert(each.session);
     }
   }
-  const auto is_other = [&](const Process& each) { return members.count(each.pid) == 0; };
-  family.erase(std::remove_if(family.begin(), family.end(), is_other), family.end());
+  std::erase_if(family, [&](const Process& each) { return !members.contains(each.pid); });
   const auto is_command = [&](const Process& each) { return each.pid == command_; };
   const bool is_shown = std::any_of(family.begin(), family.end(), is_command);
   if (command_ > 0 && !is_shown && (::kill(command_, 0) == 0 || errno == EPERM))
-    family.insert(family.begin(), {command_, 0, 0, "the command"});
+    family.insert(family.begin(), {.pid = command_, .name = "the command"});
   return family;
 }
 
-bool Processes::pass_on(int signal) const {
+bool Processes::send(const Process& process, const std::vector<Process>& family, int signal) {
+  if (!asks_to_end(signal)) return ::kill(process.pid, signal) == 0 || errno != EPERM;
+  if (!has_in("SigIgn", process.pid, signal)) told_.insert(process.pid);
+  const bool tells_its_group =
+      process.name == "timeout" && process.group == process.pid && handles(process.pid, signal);
+  const auto* const child = tells_its_group ? wrapped_by(process, family) : nullptr;
+  if (!child) return ::kill(process.pid, signal) == 0 || errno != EPERM;
+  for (const auto& each : family) {
+    if (each.group == process.group && !has_in("SigIgn", each.pid, signal)) told_.insert(each.pid);
+  }
+  send_through(process.pid, child->pid, signal);
+  return true;
+}
+
+bool Processes::spread(int signal, std::set<pid_t> spared) {
   bool is_allowed = true;
-  auto sessions = sessions_;
-  std::set<pid_t> spared;  // and what they have started
-  for (const auto& [pid, parent, session, name] : all(sessions)) {
-    const bool is_spared = spared.count(parent) != 0;
-    if (is_spared || handles(pid, signal)) spared.insert(pid);
-    if (!is_spared && ::kill(pid, signal) != 0 && errno == EPERM) is_allowed = false;
+  const auto family = all();
+  for (const auto& process : family) {
+    if (spared.contains(process.pid) || spared.contains(process.parent)) {
+      spared.insert(process.pid);
+    } else if (!asks_to_end(signal) || !wrapped_by(process, family) || kills_later(process)) {
+      if (signal != SIGCONT && handles(process.pid, signal)) spared.insert(process.pid);
+      is_allowed &= send(process, family, signal);
+    }
   }
   return is_allowed;
 }
 
-bool Processes::send_to_command(int signal) const {
-  return command_ <= 0 || ::kill(command_, signal) == 0 || errno != EPERM;
+bool Processes::pass_on(int signal, bool to_command_only) {
+  if (asks_to_end(signal)) told_.clear();
+  if (!to_command_only) return spread(signal, {});
+  const auto family = all();
+  return std::all_of(family.begin(), family.end(), [&](const Process& process) {
+    return process.pid != command_ || send(process, family, signal);
+  });
 }
 
-bool Processes::end(Clock::time_point kill_at, const std::function<void()>& reap) const {
-  auto sessions = sessions_;
-  for (const int signal : {SIGTERM, SIGCONT}) {  // CONT for those that are stopped
-    for (const auto& process : all(sessions)) ::kill(process.pid, signal);
+bool Processes::end(Clock::time_point kill_at, const std::function<void()>& reap) {
+  const bool is_left_over = command_ <= 0;
+  const auto family = all();
+  for (const auto& process : family) {
+    if (!is_left_over && !wrapped_by(process, family)) ::kill(process.pid, SIGTERM);
   }
-  constexpr milliseconds pause{10}, patience{200};
+  for (const auto& process : all()) ::kill(process.pid, SIGCONT);  // for those that are stopped
+  constexpr milliseconds patience{200};
   const auto last = std::max(kill_at, Clock::now()) + std::chrono::seconds{2};
   for (;;) {
     reap();
-    auto left = all(sessions);
-    if (left.empty()) left = all(sessions);  // one may change its parent while /proc is read
+    if (is_left_over) spread(SIGTERM, told_);
+    auto left = all();
+    if (left.empty()) left = all();  // one may change its parent while /proc is read
     siginfo_t ignored{};
     // Without /proc, a child of this process counts as left, whatever it is.
     if (left.empty() &&
-        (has_own_proc() || ::waitid(P_ALL, 0, &ignored, WEXITED | WNOHANG | WNOWAIT) != 0)) {
+        (can_be_found() || ::waitid(P_ALL, 0, &ignored, WEXITED | WNOHANG | WNOWAIT) != 0)) {
       return true;
     }
     const auto now = Clock::now();
@@ -146,14 +241,15 @@ bool Processes::end(Clock::time_point kill_at, const std::function<void()>& reap
     }
     if (now >= last || (is_refused && now >= kill_at + patience)) {
       std::string names;
-      for (const auto& [pid, parent, session, name] : left)
-        names +=
-            (names.empty() ? "" : ", ") + printable(name) + " (pid " + std::to_string(pid) + ')';
+      for (const auto& process : left) {
+        names += (names.empty() ? "" : ", ") + printable(process.name) + " (pid " +
+                 std::to_string(process.pid) + ')';
+      }
       say("could not be ended: " + (left.empty() ? "what is not in /proc" : names));
       return false;
     }
-    std::this_thread::sleep_for(
-        std::min<Clock::duration>(pause, now < kill_at ? kill_at - now : Clock::duration{pause}));
+    std::this_thread::sleep_for(std::min<Clock::duration>(
+        between_looks, now < kill_at ? kill_at - now : Clock::duration{between_looks}));
   }
 }
 

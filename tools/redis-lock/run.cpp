@@ -10,6 +10,7 @@
 #include <cstring>
 #include <exception>
 #include <memory>
+#include <set>
 #include <string>
 #include <system_error>
 #include <utility>
@@ -22,6 +23,7 @@
 
 #include "guardian.hpp"
 #include "message.hpp"
+#include "processes.hpp"
 #include "signals.hpp"
 #include "turn.hpp"
 
@@ -106,9 +108,18 @@ class Attendance {
   void pass_on(const signalfd_siginfo& signal) {
     const int number = static_cast<int>(signal.ssi_signo);
     if (number == SIGCHLD) return Guardian::reap();
+    passed_on_.insert(number);
     if (!is_for_group(signal) || !guardian_.shares_group()) guardian_.send(number);
     // On a terminal, the command decides whether it stops.
     if (number == SIGTSTP && !is_ignored(number) && !has_terminal()) raise_by_default(number);
+  }
+
+  /// Returns whether the command has ended on request. Its steps may not have heard of that, and
+  /// must not go on without the lock. A terminal tells them itself.
+  [[nodiscard]] bool was_told_to_end() const {
+    const int signal = end_.signal != 0 ? end_.signal : end_.status - 128;
+    return Processes::can_be_found() &&
+           (passed_on_.contains(SIGTERM) || (passed_on_.contains(signal) && !has_terminal()));
   }
 
   /// Stops with a command that has stopped itself: otherwise the shell that waits for this process
@@ -132,7 +143,7 @@ class Attendance {
         } else {
           end_.status = WEXITSTATUS(news.value);
         }
-        if (phase_ == Phase::running && run_.single_child) {
+        if (phase_ == Phase::running && (run_.single_child || was_told_to_end())) {
           phase_ = Phase::clearing;
           guardian_.end(Clock::now() + run_.grace);
         }
@@ -160,6 +171,7 @@ class Attendance {
   const Run& run_;
   Phase phase_ = Phase::running;
   bool takes_terminal_ = false;  // the command, for a process group of its own, as shells do
+  std::set<int> passed_on_;      // signals
   End end_;
 };
 
