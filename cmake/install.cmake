@@ -11,8 +11,8 @@ install(EXPORT redis_lock-targets NAMESPACE redis_lock:: DESTINATION "${package_
 install(FILES ${package_files} DESTINATION "${package_dir}" COMPONENT dev)
 
 # For programs that use pkg-config, and for shared libraries, which keep its functions to themselves. CMake compiles the definitions
-# anew, with the flags of each project.
-if(PROJECT_IS_TOP_LEVEL)
+# anew, with the flags of each project. Meson runs CMake on a subproject as if it were at the top.
+if(PROJECT_IS_TOP_LEVEL AND NOT DEFINED MESON_PRELOAD_FILE)
   set_target_properties(redis_lock_compiled PROPERTIES EXCLUDE_FROM_ALL OFF CXX_VISIBILITY_PRESET hidden)
   install(TARGETS redis_lock_compiled ARCHIVE DESTINATION "${CMAKE_INSTALL_LIBDIR}" COMPONENT dev OPTIONAL)
   set(compiled_library "$<TARGET_FILE:redis_lock_compiled>")
@@ -23,10 +23,12 @@ endif()
 set(pkgconfig_dir "${CMAKE_INSTALL_DATADIR}/pkgconfig")
 file(RELATIVE_PATH prefix_from_pc "/prefix/${pkgconfig_dir}" /prefix)
 string(REGEX REPLACE "/$" "" prefix_from_pc "${prefix_from_pc}")
-set(includedir_of_pc "\${prefix}")
-cmake_path(APPEND includedir_of_pc "${CMAKE_INSTALL_INCLUDEDIR}")  # which may be absolute
-set(libdir_of_pc "\${prefix}")
-cmake_path(APPEND libdir_of_pc "${CMAKE_INSTALL_LIBDIR}")
+foreach(kind IN ITEMS include lib)
+  string(TOUPPER ${kind} upper)
+  set(${kind}dir_of_pc "\${prefix}")
+  cmake_path(APPEND ${kind}dir_of_pc "${CMAKE_INSTALL_${upper}DIR}")  # which may be absolute
+  string(REPLACE " " "\\ " ${kind}dir_of_pc "${${kind}dir_of_pc}")
+endforeach()
 string(REGEX MATCH "^([0-9]+)\\.([0-9]+)" hiredis_of_pc "${hiredis_VERSION}")
 math(EXPR next_hiredis_of_pc "${CMAKE_MATCH_2} + 1")
 string(PREPEND next_hiredis_of_pc "${CMAKE_MATCH_1}.")
@@ -39,20 +41,6 @@ foreach(name IN ITEMS redis_lock redis_lock_compiled)
   install(FILES "${PROJECT_BINARY_DIR}/${name}.pc" DESTINATION "${pkgconfig_dir}" COMPONENT dev)
 endforeach()
 
-# What DESTDIR stages may become a sysroot, which freedesktop's pkg-config puts in front of every path, even of one that has it: so
-# the files name the prefix. They do, too, if share/ is elsewhere. The packages of cpack, which uses DESTDIR, can still be moved.
-# If the library is not built, neither it nor its hiredis is named: then the program has the definitions in a file of its own.
-install(CODE "
-  foreach(name IN ITEMS redis_lock redis_lock_compiled)
-    set(file \"${pkgconfig_dir}/\${name}.pc\")
-    cmake_path(ABSOLUTE_PATH file BASE_DIRECTORY \"\${CMAKE_INSTALL_PREFIX}\")
-    file(READ \"\$ENV{DESTDIR}\${file}\" text)
-    if(IS_ABSOLUTE \"${pkgconfig_dir}\" OR NOT \"\$ENV{DESTDIR}\" MATCHES \"^$|/_CPack_Packages/\")
-      string(REGEX REPLACE \"^prefix=[^\n]*\" \"prefix=\${CMAKE_INSTALL_PREFIX}\" text \"\${text}\")
-    endif()
-    if(name STREQUAL redis_lock_compiled AND NOT EXISTS \"${compiled_library}\")
-      message(STATUS \"Left out: the compiled library, which this build has not made\")
-      string(REGEX REPLACE \", hiredis[^\n]*|\nLibs:[^\n]*\" \"\" text \"\${text}\")
-    endif()
-    file(WRITE \"\$ENV{DESTDIR}\${file}\" \"\${text}\")
-  endforeach()" COMPONENT dev)
+install(CODE "include(\"${CMAKE_CURRENT_LIST_DIR}/packaging/finish_pc.cmake\")
+  redis_lock_finish_pc(\"${PROJECT_BINARY_DIR}\" \"${pkgconfig_dir}\" \"${compiled_library}\" \"${CMAKE_LIBRARY_ARCHITECTURE}\")"
+  COMPONENT dev)

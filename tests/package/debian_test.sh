@@ -77,6 +77,11 @@ cmake -S "$here/find_package" -B "$work/by_cmake" -DCMAKE_CXX_COMPILER="$compile
 cmake --build "$work/by_cmake" --target consumer_of_compiled
 expect_consumer "$work/by_cmake/consumer_of_compiled"
 
+# As a sysroot, which freedesktop's pkg-config puts in front of every path, the tree has files that do not name it.
+found=$(PKG_CONFIG_PATH=$root/usr/lib/$("$compiler" -print-multiarch)/pkgconfig:$root/usr/share/pkgconfig \
+  pkg-config --variable=prefix redis_lock redis_lock_compiled)
+[[ $found == "/usr /usr" ]] || fail "the prefixes for a sysroot are $found"
+
 # pkg-config finds the tree wherever it is.
 mv "$root" "$work/moved"
 export PKG_CONFIG_PATH=$work/moved/usr/share/pkgconfig

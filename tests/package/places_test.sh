@@ -42,3 +42,17 @@ done
 # A sysroot is put in front of the path, by some even if it is there already.
 DESTDIR=$work/tree install_to /opt/user include
 expect_includedir /opt/user/include "$work/tree/opt/user/share/pkgconfig"
+
+build=$work/${project##*/}
+DESTDIR=$work/tree cmake --install "$build" --prefix / --component dev >/dev/null
+expect_includedir /include "$work/tree/share/pkgconfig"
+DESTDIR=$work/tree cmake --install "$build" --prefix "/a space" --component dev >/dev/null
+expect_words "$(PKG_CONFIG_PATH="$work/tree/a space/share/pkgconfig" pkg-config --cflags redis_lock)" '-I/a\ space/include '
+
+# The library is named as soon as it is built, though CMake takes the installed file for up to date.
+configure "$project" -DCMAKE_BUILD_TYPE=Debug -DCMAKE_DEBUG_POSTFIX=_debug
+cmake --install "$build" --prefix "$prefix" --component dev >/dev/null
+touch -r "$build/redis_lock_compiled.pc" "$prefix/share/pkgconfig/redis_lock_compiled.pc"
+ar rc "$build/libredis_lock_compiled_debug.a"
+cmake --install "$build" --prefix "$prefix" --component dev >/dev/null
+expect_words "$(PKG_CONFIG_PATH=$prefix/share/pkgconfig pkg-config --libs redis_lock_compiled)" "-lredis_lock_compiled_debug "

@@ -55,7 +55,7 @@ endif()" COMPONENT command)
     DESTINATION "${CMAKE_INSTALL_DATADIR}/bash-completion/completions" COMPONENT command)
   # Debian's zsh reads another folder for packages, which cpack makes.
   install(CODE "set(zsh_folder site-functions)
-if(\"\$ENV{DESTDIR}\" MATCHES \"/_CPack_Packages/\")
+if(\"\$ENV{DESTDIR}\" MATCHES \"/_CPack_Packages/[^/]*/DEB/\")
   set(zsh_folder vendor-completions)
 endif()" COMPONENT command)
   install(FILES redis-lock.zsh RENAME _redis-lock
