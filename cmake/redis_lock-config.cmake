@@ -2,8 +2,7 @@
 # without redis_lock goes on as if it had not asked.
 set(redis_lock_FOUND FALSE)
 set(redis_lock_NOT_FOUND_MESSAGE "")
-get_property(_redis_lock_languages GLOBAL PROPERTY ENABLED_LANGUAGES)
-if(CMAKE_VERSION VERSION_LESS 3.22 OR NOT "${_redis_lock_languages}" MATCHES "CXX")
+if(CMAKE_VERSION VERSION_LESS 3.22 OR NOT CMAKE_CXX_COMPILER_LOADED)
   set(redis_lock_NOT_FOUND_MESSAGE "redis_lock needs CMake 3.22 or later, and a project with the language CXX")
   return()
 endif()

@@ -24,6 +24,10 @@ endfunction()
 
 find_package(redis_lock QUIET)
 expect_missing("language CXX")
+file(CONFIGURE OUTPUT in_cxx/CMakeLists.txt CONTENT "enable_language(CXX)\n")  # for that folder alone
+add_subdirectory("${CMAKE_CURRENT_BINARY_DIR}/in_cxx" in_cxx/build)
+find_package(redis_lock QUIET)
+expect_missing("language CXX")
 enable_language(CXX)
 
 set(CMAKE_DISABLE_FIND_PACKAGE_hiredis TRUE)
