@@ -282,6 +282,7 @@ for number in (signal.SIGTERM, signal.SIGINT):
 count, counted = os.pipe2(os.O_NONBLOCK)
 signal.set_wakeup_fd(counted)
 open("ready", "w")
+signal.alarm(60)
 while not os.path.exists("go"): time.sleep(0.01)
 os.write(counted, b".")
 open("new", "w").write(str(len(os.read(count, 100)) - 1))
