@@ -9,6 +9,12 @@
 #include <shared_mutex>
 #include <string>
 #include <system_error>
+// The other headers of hiredis may follow those of redis_lock.
+#include <hiredis/async.h>
+#include <hiredis/sds.h>
+#ifdef REDIS_LOCK_TLS
+#include <hiredis/hiredis_ssl.h>
+#endif
 
 using namespace std::chrono_literals;
 

@@ -90,11 +90,12 @@ eval "flags=($(pkg-config --cflags redis_lock_compiled)) libraries=($(pkg-config
   fail "pkg-config led to other headers than those of the package"
 
 # Its library serves programs of each standard, and those that have the definitions themselves.
+"$compiler" -std=c++17 -c -fPIC -fvisibility=hidden "${flags[@]}" "$here/compiled/other.cpp" -o "$work/other.o"
 for standard in 17 20; do
-  "$compiler" -std=c++$standard "${flags[@]}" "$here"/compiled/{main,other}.cpp "${libraries[@]}" -o "$work/by_pkg_config"
+  "$compiler" -std=c++$standard "${flags[@]}" "$here/compiled/main.cpp" "$work/other.o" "${libraries[@]}" -o "$work/by_pkg_config"
   "$work/by_pkg_config"
 done
-"$compiler" -std=c++17 -shared -fPIC -fvisibility=hidden "${flags[@]}" "$here/compiled/other.cpp" "${libraries[@]}" -o "$work/shared.so"
+"$compiler" -shared "$work/other.o" "${libraries[@]}" -o "$work/shared.so"
 ! nm -D --defined-only "$work/shared.so" | grep ' _Z[A-Z]*10redis_lock' || fail "a shared library exports the functions of redis_lock"
 "$compiler" -std=c++17 "${flags[@]}" "$here/main.cpp" "$work/by_cmake/one_folder/libredis_lock_compiled.a" "${libraries[@]}" -o "$work/by_pkg_config"
 expect_consumer "$work/by_pkg_config"

@@ -12,6 +12,6 @@ endif()
 
 add_library(connection connection.cpp)  # of the same kind as hiredis
 set_target_properties(connection PROPERTIES DEFINE_SYMBOL "")  # compiled once for both kinds
-target_link_libraries(connection PUBLIC hiredis::hiredis PRIVATE ${redis_lock})
+target_link_libraries(connection PUBLIC hiredis::hiredis)
 add_executable(program main.cpp)
 target_link_libraries(program PRIVATE ${redis_lock} connection)

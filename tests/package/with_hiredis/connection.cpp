@@ -1,14 +1,6 @@
-// The headers of hiredis come last here, and first in main.cpp.
-#include <memory>
-#include <redis_lock/redis_lock.hpp>
-// Not before redis_lock.
-#include <hiredis/async.h>
-#include <hiredis/sds.h>
-#ifdef REDIS_LOCK_TLS
-#include <hiredis/hiredis_ssl.h>
-#endif
-
 #include "connection.hpp"
+
+#include <memory>
 
 redisContext* open_connection(const char* path) { return redisConnectUnix(path); }
 
