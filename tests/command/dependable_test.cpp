@@ -138,15 +138,20 @@ TEST_F(DependableRun, EndsAllWhenItIsKilled) {
 }
 
 TEST_F(DependableRun, EndsAllWhenItsGuardianIsKilled) {
-  auto child = start(harsh(stubborn_child() + stubborn("pid"), "10s"));
-  const auto command = pid_in("pid"), grandchild = pid_in("child");
-  const auto guardian = parent_of(command);
-  ASSERT_NE(guardian, child.pid());
-  ::kill(guardian, SIGKILL);
-  EXPECT_EQ(child.exit_code(), 71);
-  EXPECT_TRUE(ends(command));
-  EXPECT_TRUE(ends(grandchild));
-  EXPECT_TRUE(is_free());
+  for (const bool has_told_start : {true, false}) {
+    for (const auto* const each : {"pid", "child"}) std::filesystem::remove(file(each));
+    if (!has_told_start) ::setenv("LD_PRELOAD", REDIS_LOCK_INHERITED_PIPE, 1);
+    auto child = start(harsh(stubborn_child() + stubborn("pid"), "10s"));
+    ::unsetenv("LD_PRELOAD");
+    const auto command = pid_in("pid"), grandchild = pid_in("child");
+    const auto guardian = parent_of(command);
+    ASSERT_NE(guardian, child.pid());
+    ::kill(guardian, SIGKILL);
+    EXPECT_EQ(child.exit_code(), 71);
+    EXPECT_TRUE(ends(command)) << has_told_start;
+    EXPECT_TRUE(ends(grandchild)) << has_told_start;
+    EXPECT_TRUE(is_free());
+  }
 }
 
 TEST_F(DependableRun, HasEndedTheCommandWhenTheLeaseEnds) {

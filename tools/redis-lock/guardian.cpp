@@ -236,6 +236,7 @@ void Guardian::start(const std::vector<std::pair<std::string, std::string>>& var
     size = ::recv(socket_, &answer, sizeof answer, 0);
   } while (size < 0 && errno == EINTR);
   if (size != sizeof answer) {
+    (void)take_over();  // the command may have started
     errno = ECHILD;
     fail("starting the command");
   }
@@ -267,13 +268,7 @@ std::optional<Guardian::News> Guardian::news() {
   Answer answer{};
   const auto size = ::recv(socket_, &answer, sizeof answer, MSG_DONTWAIT);
   if (size < 0) return std::nullopt;
-  if (size == 0) {
-    ::close(socket_);
-    socket_ = -1;
-    ::waitpid(std::exchange(pid_, -1), nullptr, 0);  // its children are ours only now
-    const bool all_over = Processes{command_}.end(Clock::now() + grace_, [] { reap(); });
-    return News{all_over ? News::Kind::killed : News::Kind::left_over};
-  }
+  if (size == 0) return News{take_over() ? News::Kind::killed : News::Kind::left_over};
   switch (answer.kind) {
     case Answer::Kind::status: return News{News::Kind::status, answer.value};
     case Answer::Kind::stopped: return News{News::Kind::stopped};
@@ -285,6 +280,12 @@ std::optional<Guardian::News> Guardian::news() {
     case Answer::Kind::not_executed: break;  // start() has read them
   }
   return std::nullopt;
+}
+
+bool Guardian::take_over() {
+  ::close(std::exchange(socket_, -1));
+  ::waitpid(std::exchange(pid_, -1), nullptr, 0);  // its children are ours only now
+  return Processes{command_}.end(Clock::now() + grace_, [] { reap(); });
 }
 
 void Guardian::reap() {

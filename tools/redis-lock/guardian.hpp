@@ -68,6 +68,9 @@ class Guardian {
   static void reap();
 
  private:
+  /// Ends what a guardian that was killed has left. Returns whether all of it has ended.
+  [[nodiscard]] bool take_over();
+
   std::chrono::milliseconds grace_;
   int socket_ = -1;
   pid_t pid_ = -1, command_ = -1;
