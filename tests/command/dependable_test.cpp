@@ -662,7 +662,9 @@ TEST_F(InShell, IsInterruptedInTheForegroundAfterTheBackground) {
 }
 
 TEST_F(InShell, IsStoppedAndGoesOn) {
-  shell.type(line(until_told() + "; echo do\"\"ne") + "\n");
+  // dash does not stop if ^Z stops a child of its vfork() before that has executed its program.
+  std::ofstream{file("script")} << until_told() << "; echo done";
+  shell.type(line("exec bash script") + "\n");
   ASSERT_TRUE(exists("ready"));
   shell.type("\x1a");
   ASSERT_TRUE(shell.shows("Stopped"));
