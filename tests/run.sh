@@ -25,7 +25,7 @@ needed_packages=(
   doxygen   # builds the reference
   gdb       # finds the frames of a lock() that CONTRIBUTING.md lists
   clang-format clang-tidy  # tests/lint.sh
-  bash-completion mandoc  # the completion of redis-lock, and its manual page
+  bash-completion zsh fish mandoc  # the completions of redis-lock, and its manual page
   jq python3-yaml  # its recipes
   iproute2  # networks for the trials
   dpkg-dev file  # cpack finds with them which libraries a package needs

@@ -149,8 +149,10 @@ class Watch {
 
 /// Calls the clients that wait for any lock at this server, as look_script does: they ask anew, and so can be seen.
 void call_waiters(detail::Connection& connection, const Place& place, std::size_t waiting) {
-  std::vector<std::string_view> words(waiting + 2, "0");
-  words[0] = "LPUSH";
+  std::vector<std::string> places;  // so that each line keeps its order
+  for (auto ahead = waiting; ahead-- > 0;) places.push_back('-' + std::to_string(ahead));
+  std::vector<std::string_view> words{"LPUSH", {}};
+  words.insert(words.end(), places.begin(), places.end());
   const std::pair<std::string_view, std::string_view> signals[]{
       {place.key_prefix, place.signal_prefix},
       {prefix::gate, prefix::signal},
