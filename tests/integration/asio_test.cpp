@@ -13,6 +13,7 @@
 #include <asio/experimental/parallel_group.hpp>
 #include <asio/experimental/prepend.hpp>
 #include <asio/io_context.hpp>
+#include <asio/io_context_strand.hpp>
 #include <asio/post.hpp>
 #include <asio/strand.hpp>
 #include <asio/use_awaitable.hpp>
@@ -96,6 +97,15 @@ TEST_F(AsioLock, IsAbortedThroughItsCancellationSlot) {
   canceller.emit(asio::cancellation_type::total);
 }
 
+TEST_F(AsioLock, MayEndTogetherWithItsCancellationSignal) {
+  held_by_somebody();
+  auto source = std::make_unique<asio::cancellation_signal>();
+  async_lock(*lock, asio::bind_cancellation_slot(source->slot(), handler()));
+  lock.reset();
+  source.reset();  // AddressSanitizer watches
+  expect_aborted();
+}
+
 TEST_F(AsioLock, GoesBackWhenCancelledBeforeTheHandlerRuns) {
   async_lock(*lock, asio::bind_cancellation_slot(canceller.slot(), handler()));
   ASSERT_TRUE(eventually([&] { return lock->owns_lock(); }));
@@ -172,6 +182,33 @@ TEST_F(AsioLock, IsAFutureAsItsSiblingsAre) {
   expect_future_of(redis_lock::SharedLock{client, name});
   const QuorumServers nodes{3};
   expect_future_of(redis_lock::QuorumLock{nodes.clients(), name});
+}
+
+TEST_F(AsioLock, WaitsInItsDestructorForAFutureThatWasGivenUp) {
+  struct Result {  // of any type: the promise owns it
+    ~Result() {
+      if (!guard) return;
+      std::this_thread::sleep_for(50ms);
+      guard.unlock();
+      *has_ended = true;
+    }
+    Result(std::unique_lock<Lock> given, std::atomic<bool>& ended)
+        : guard(std::move(given)), has_ended(&ended) {}
+    Result(Result&&) = default;
+    std::unique_lock<Lock> guard;
+    std::atomic<bool>* has_ended;
+  };
+  held_by_somebody();
+  std::atomic<bool> has_begun{false}, has_ended{false};
+  async_lock(*lock, asio::use_future([&](std::exception_ptr, std::unique_lock<Lock> guard) {
+    has_begun = true;
+    return Result{std::move(guard), has_ended};
+  }));
+  ASSERT_TRUE(are_waiting(1));
+  released_by("somebody");
+  ASSERT_TRUE(eventually([&] { return has_begun.load(); }));
+  lock.reset();
+  EXPECT_TRUE(has_ended);
 }
 
 TEST_F(AsioLock, GoesToAnAdaptedToken) {
@@ -307,6 +344,19 @@ TEST_F(AsioLock, EndsWithItsContextWhileItWaits) {
   }
   EXPECT_TRUE(are_waiting(0));
   EXPECT_FALSE(was_resumed);
+}
+
+TEST_F(AsioLock, EndsWithTheContextOfAnOldStrand) {
+  held_by_somebody();
+  {
+    asio::io_context short_lived;
+    asio::io_context::strand strand{short_lived};
+    async_lock(*lock, asio::bind_executor(strand, [](std::exception_ptr, std::unique_lock<Lock>) {
+      ADD_FAILURE() << "it was called";
+    }));
+    ASSERT_TRUE(are_waiting(1));
+  }
+  EXPECT_TRUE(are_waiting(0));
 }
 
 TEST_F(AsioLock, GoesBackWhenItsContextEnds) {

@@ -40,18 +40,21 @@ class WaitsOfContext final : public net::execution_context::service {
   template <class Executor>
   [[nodiscard]] static std::shared_ptr<WaitList> of(const Executor& executor) {
     using Context = net::execution::context_as_t<net::execution_context&>;
-    if constexpr (net::can_query<const Executor&, Context>::value) {
-      net::execution_context& context = net::query(executor, Context{});
-      return net::use_service<WaitsOfContext>(context).list_;
+    if constexpr (!net::execution::is_executor<Executor>::value) {  // such as io_context::strand
+      return in(executor.context());
+    } else if constexpr (net::can_query<const Executor&, Context>::value) {
+      return in(net::query(executor, Context{}));
     } else if constexpr (net::can_query<const Executor&, net::execution::context_t>::value) {
-      net::execution_context& context = net::query(executor, net::execution::context);
-      return net::use_service<WaitsOfContext>(context).list_;
+      return in(net::query(executor, net::execution::context));
     } else {
       return nullptr;
     }
   }
 
  private:
+  [[nodiscard]] static std::shared_ptr<WaitList> in(net::execution_context& context) {
+    return net::use_service<WaitsOfContext>(context).list_;
+  }
   void shutdown() noexcept override { list_->end_all(); }
 
   const std::shared_ptr<WaitList> list_ = std::make_shared<WaitList>();
@@ -74,6 +77,15 @@ class Work {
   }
   decltype(track(std::declval<const Executor&>())) work_;
 };
+
+/// Whether the executor is that of use_future. It leads to a thread of Asio, but owns the promise until it has run its function: so a
+/// guard in there could outlive the lock object.
+template <class Executor>
+inline constexpr bool owns_promise = false;
+template <template <class, class> class Executor, class Result, class Blocking>
+inline constexpr bool owns_promise<Executor<Result, Blocking>> =
+    std::is_constructible_v<Executor<Result, Blocking>,
+                            const std::shared_ptr<std::promise<Result>>&>;
 
 /// What a coroutine gets whose token takes a single value.
 template <class L>
@@ -135,10 +147,6 @@ class CompletionHandler final : public WaitReceiver,
   }
 
  private:
-  /// Whether the executor is that of use_future. It leads to a thread of Asio, but owns the promise until it has run its function: so the
-  /// guard in there could outlive the lock object.
-  static constexpr bool owns_promise =
-      std::is_constructible_v<Executor, const std::shared_ptr<std::promise<std::unique_lock<L>>>&>;
   /// Whether the executor can be asked not to run a function at once. That of an any_completion_handler cannot.
   static constexpr bool can_post =
       !net::execution::is_executor<Executor>::value ||
@@ -149,7 +157,7 @@ class CompletionHandler final : public WaitReceiver,
       std::unique_lock guard{mutex_};
       if (!handler_) return;
       const auto executor = [&] {
-        if constexpr (owns_promise) {
+        if constexpr (owns_promise<Executor>) {
           return net::system_executor{};
         } else {
           return work_->executor;
@@ -169,6 +177,7 @@ class CompletionHandler final : public WaitReceiver,
     posted_.notify_all();
   }
 
+  /// The slot is not used again, not even to clear it: its signal may end together with the lock object, before the handler runs.
   void connect_slot() {
 #ifdef REDIS_LOCK_ASIO_CANCELS
     if (auto slot = net::get_associated_cancellation_slot(*handler_); slot.is_connected()) {
@@ -194,10 +203,6 @@ class CompletionHandler final : public WaitReceiver,
     auto handler = std::move(*stored);
     auto guard = std::move(taken);  // ends before the handler, which may own the lock object
     stored.reset();  // memory of the handler's allocator, which the handler may use again
-#ifdef REDIS_LOCK_ASIO_CANCELS
-    if (auto slot = net::get_associated_cancellation_slot(handler); slot.is_connected())
-      slot.clear();
-#endif
     auto error = outcome.error ? std::make_exception_ptr(*outcome.error) : refused_;
     if (outcome.is_cancelled) {
       error = std::make_exception_ptr(
