@@ -148,7 +148,8 @@ class REDIS_LOCK_CAPABILITY("mutex") SharedLock : public GuardingLock<detail::Si
                                     const detail::Deadline& retry_deadline);
   void refuse_writer(const char* operation) const;
 
-  mutable detail::ProcessLocal<detail::Readings> readings_;
+  detail::ProcessLocal<detail::Readings>&
+      readings_;  // the destructor may leave it to other threads
 };
 
 /// Read lock of a SharedLock of the same name, as a separate object. It belongs to no thread: any

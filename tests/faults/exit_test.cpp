@@ -5,6 +5,7 @@
 
 #include "integration/async.hpp"
 #include "role_fault.hpp"
+#include "support/family_keys.hpp"
 
 #ifdef REDIS_LOCK_TEST_WITH_ASAN
 namespace {
@@ -164,6 +165,11 @@ TEST_F(ProcessExit, FreesAStaticLockAtAnyMoment) {
   }
 }
 
+/// A static object whose destructor gives other threads the time to get a lock.
+struct SlowEnd {
+  ~SlowEnd() { std::this_thread::sleep_for(50ms); }
+};
+
 /// What a thread does, that nothing joins, with a lock of the name that the main thread has when the program ends.
 enum class Use { waits, waits_by_its_own, waits_without_a_thread, locks_again_and_again };
 class ProcessExitAmongThreads : public OnOwnServer, public ::testing::WithParamInterface<Use> {};
@@ -207,6 +213,70 @@ INSTANTIATE_TEST_SUITE_P(, ProcessExitAmongThreads,
                          ::testing::Values(Use::waits, Use::waits_by_its_own,
                                            Use::waits_without_a_thread,
                                            Use::locks_again_and_again));
+
+TEST_F(ProcessExit, GivesNoLockAwayIfNoThreadHasEverBlocked) {
+  Child child{[&]() -> int {
+#ifdef REDIS_LOCK_TEST_WITH_ASAN
+    is_forked = true;
+#endif
+    static const SlowEnd end;
+    static const Client client{server.uri()};
+    static Lock lock{client, name, renewed_for(60s)};
+    static Lock* const own = new Lock{client, name, renewed_for(60s)};
+    if (acquired(lock).guard.release() == nullptr) return 1;
+    async_lock(*own, [](const Error*, std::unique_lock<Lock> guard) { guard.release(); });
+    if (!servers.are_waiting(1)) return 2;
+    std::exit(0);
+  }};
+  EXPECT_EQ(end_of(child), exit_with(0));
+  EXPECT_FALSE(redis.exists(key));
+}
+
+TEST_F(ProcessExit, LeavesAStaticSharedLockToAThreadThatReads) {
+  static std::atomic<bool> reads{false}, is_destroyed{false}, has_unlocked{false};
+  Child child{[&]() -> int {
+#ifdef REDIS_LOCK_TEST_WITH_ASAN
+    is_forked = true;
+#endif
+    (void)std::atexit([] {
+      is_destroyed = true;
+      if (!eventually([] { return has_unlocked.load(); })) ::_exit(1);
+    });
+    static redis_lock::SharedLock lock{server.uri(), name};
+    std::thread{[] {
+      lock.lock_shared();
+      reads = true;
+      if (eventually([] { return is_destroyed.load(); })) lock.unlock_shared();
+      has_unlocked = true;
+      sleep_for_ever();
+    }}.detach();
+    std::exit(eventually([] { return reads.load(); }) ? 0 : 2);
+  }};
+  EXPECT_EQ(end_of(child), exit_with(0));
+  EXPECT_FALSE(redis.exists(SharedKeys{name}.readers));
+}
+
+TEST_F(ProcessExit, OpensTheGateOfAWriterThatWaits) {
+  const SharedKeys keys{name};
+  redis_lock::SharedLock reader{server.uri(), name, leased_for(600s)};
+  reader.lock_shared();
+  Child child{[&]() -> int {
+#ifdef REDIS_LOCK_TEST_WITH_ASAN
+    is_forked = true;
+#endif
+    static const struct End {
+      ~End() {
+        ::_exit(eventually([this] { return !redis.exists(gate); }) ? 0 : 1);
+      }
+      Redis& redis;
+      std::string gate;
+    } end{redis, keys.gate};
+    static redis_lock::SharedLock lock{server.uri(), name};
+    std::thread{[] { lock.lock(); }}.detach();
+    std::exit(servers.are_waiting(1) && redis.exists(keys.gate) ? 0 : 2);
+  }};
+  EXPECT_EQ(end_of(child), exit_with(0));
+}
 
 TEST_F(ProcessExit, WaitsForAThreadThatAStaticObjectJoins) {
   Child child{[&]() -> int {

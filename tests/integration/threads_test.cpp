@@ -104,6 +104,23 @@ TEST_F(LocalHandoffs, SpareTheServerButAreNoMoreThanAllowed) {
   }
 }
 
+/// As with a std::mutex, the thread before it may still be in unlock(). The sanitizers watch.
+TEST_F(LocalHandoffs, LetTheLastThreadDestroyTheLock) {
+  std::uint64_t turns = 0;
+  for (const Stopwatch watch; watch.elapsed() < 1s; turns += 2) {
+    auto owned = std::make_unique<Lock>(client, name, handing_on(1));
+    int users = 2;
+    in_threads(2, [&, &lock = *owned](int) {
+      lock.lock();
+      const bool is_last = --users == 0;
+      if (!is_last) std::this_thread::sleep_for(std::chrono::microseconds{100});
+      lock.unlock();
+      if (is_last) owned.reset();
+    });
+  }
+  EXPECT_EQ(client.stats().released, turns);
+}
+
 TEST_F(LocalHandoffs, DoNotPassOnALostLock) {
   std::atomic<bool> lost{false}, reported{false};
   auto options = handing_on(1000, renewed_for(300ms));

@@ -16,6 +16,7 @@
 #include <utility>
 
 #include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/base/thread.hpp>
@@ -119,37 +120,60 @@ class ProgramEnd {
   /// Returns whether another thread does.
   [[nodiscard]] static bool has_begun() noexcept { return thread_ != 0 && !is_here(); }
 
-  /// Called by each thread that wants a lock. If another ends the program, gives that the time to do so. Only once: what is static may
-  /// wait for the end of this thread.
-  static void let_pass(Cancellation* cancellation = nullptr) {
-    thread_local const Notice notice;
-    static_cast<void>(notice);
-    if (!is_noticed_ && !is_noticed_.exchange(true)) (void)std::atexit(begin);
-    if (has_begun() && !std::exchange(ThreadMark<ProgramEnd, bool>::get(), true))
-      sleep_until(Time::clock::now() + usual_time, cancellation);
+  /// Returns the time before which a caller that wants a lock must not ask for it, so that another thread can end the program;
+  /// Time::min() if none does. It comes soon, because what is static may wait for that caller.
+  [[nodiscard]] static Time passed_at() {
+    notice();
+    if (!is_registered_ && !is_registered_.exchange(true)) (void)std::atexit(begin);
+    return has_begun() ? passed_at_.load() : Time::min();
+  }
+  /// Sleeps until that time. Throws Failure if the lock object that the thread is Asking for is destroyed meanwhile.
+  static void let_pass(const Cancellation* cancellation = nullptr) {
+    const auto time = passed_at();
+    if (time == Time::min()) return;
+    while (Time::clock::now() < time && !(cancellation && cancellation->requested())) {
+      if (const auto* const is_closed = Asking::mark(); is_closed && *is_closed)
+        throw Failure{errc::connection_failed, "the program is ending"};
+      std::this_thread::sleep_for(milliseconds{1});
+    }
   }
 
-  static constexpr milliseconds usual_time{100};
-
- private:
-  /// The first that exit() destroys if the main thread calls it, which std::atexit() alone does not grant: what is registered last
-  /// runs first.
-  struct Notice {
-    Notice() = default;
-    Notice(const Notice&) = delete;
-    Notice& operator=(const Notice&) = delete;
-    ~Notice() {
-      if (system::is_main_thread()) (void)std::atexit(begin);
+  /// A guard for the time in which a thread asks Redis for a lock. What it has begun there must be undone if its lock object ends.
+  struct Asking : Pinned {
+    explicit Asking(const std::atomic<bool>& is_closed) noexcept { mark() = &is_closed; }
+    ~Asking() { mark() = nullptr; }
+    [[nodiscard]] static const std::atomic<bool>*& mark() noexcept {
+      return ThreadMark<Asking, const std::atomic<bool>*>::get();
     }
   };
 
-  static void begin() {
-    if (thread_.exchange(this_thread_number()) == 0) system::OpenSockets::end_waits();
+ private:
+  static constexpr milliseconds usual_time{500};
+
+  /// Has exit() call begin() first, if the main thread calls it. std::atexit() alone does not grant that: what is registered last
+  /// runs first. But what belongs to the thread is destroyed before all of that.
+  static void notice() noexcept {
+    struct Notice : Pinned {
+      ~Notice() {
+        if (system::is_main_thread()) (void)std::atexit(begin);
+      }
+    };
+    thread_local const Notice of_thread;
+    static_cast<void>(of_thread);
   }
 
-  static inline std::atomic<std::uint64_t> thread_{
-      0};  // number of the one that ends the program; 0: none
-  static inline std::atomic<bool> is_noticed_{false};
+  static void begin() {
+    if (thread_ != 0) return;
+    passed_at_ = Time::clock::now() + usual_time;
+    thread_ = this_thread_number();
+    system::OpenSockets::end_waits();
+  }
+
+  static inline std::atomic<std::uint64_t> thread_{0};  // that ends the program; 0: none
+  static inline std::atomic<Time> passed_at_{Time{}};
+  static inline std::atomic<bool> is_registered_{false};
+  /// The main thread may never ask for a lock. And a child goes on, although its parent ends.
+  static inline const int registered_ = (notice(), system::at_fork_in_child([] { thread_ = 0; }));
 };
 
 /// The waits that must end before their owner does: a lock object, or an event loop of the application. Safe to share
@@ -192,7 +216,7 @@ class WaitList : Pinned {
       if (const auto member = each.lock()) member->await_callback();
     }
   }
-  [[nodiscard]] bool has_ended() const noexcept { return has_ended_; }
+  [[nodiscard]] const std::atomic<bool>& has_ended() const noexcept { return has_ended_; }
 
  private:
   std::mutex mutex_;

@@ -14,6 +14,7 @@
 #include <utility>
 #include <vector>
 
+#include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
@@ -71,10 +72,14 @@ class Readings : public std::enable_shared_from_this<Readings>, private Pinned {
     if (found != states_.end() && !found->state->current()) found->thread = 0;
   }
   /// Ends all readings. Waits for replies to their releases until this time: a server that does not answer one answers none. A
-  /// callback may add a state meanwhile, by unlock_shared().
-  void close_all(Time until) noexcept {
+  /// callback may add a state meanwhile, by unlock_shared(). Returns whether all can be destroyed: see LockState::is_unused().
+  [[nodiscard]] bool close_all(Time until) noexcept {
     for (std::size_t i = 0; auto* const state = at(i); ++i)
       state->close(Time::clock::now() < until);
+    for (std::size_t i = 0; auto* const state = at(i); ++i) {
+      if (!state->is_unused()) return false;
+    }
+    return true;
   }
 
  private:
@@ -132,10 +137,11 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
     : GuardingLock(
           std::make_unique<State>(detail::Access{client.state_, detail::Keys::Kind::writing}, name,
                                   detail::checked_to_share(name, std::move(options)))),
-      readings_([this, access = detail::Access{client.state_, detail::Keys::Kind::reading}] {
-        return std::make_shared<detail::Readings>(access, state().name(), state().options(),
-                                                  state().process().waits);
-      }) {
+      readings_(*new detail::ProcessLocal<detail::Readings>(
+          [this, access = detail::Access{client.state_, detail::Keys::Kind::reading}] {
+            return std::make_shared<detail::Readings>(access, state().name(), state().options(),
+                                                      state().process().waits);
+          })) {
   state().check_waits_by([this](const char* operation) {
     if (owns_lock_shared()) detail::Readings::find(readings_)->refuse_holder(operation);
   });
@@ -146,7 +152,8 @@ REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
   const auto& endpoint = state().backend().client().endpoint();
   const auto until = detail::after(detail::Time::clock::now(), endpoint.command_timeout);
   state().close();
-  if (readings_.is_here()) readings_->close_all(until);
+  const bool is_read = readings_.is_here() && !readings_->close_all(until);
+  if (state().is_unused(is_read)) delete &readings_;
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::refuse_writer(const char* operation) const {
@@ -156,6 +163,7 @@ REDIS_LOCK_DEFINITION void SharedLock::refuse_writer(const char* operation) cons
 REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
                                                       const detail::Deadline& deadline,
                                                       const detail::Deadline& retry_deadline) {
+  detail::ProgramEnd::let_pass();
   if (deadline.at() == detail::never) refuse_writer(operation);
   const detail::OwnReading mine{readings_};
   return mine->acquire(operation, deadline, retry_deadline, nullptr, state().releasing());
@@ -184,6 +192,7 @@ REDIS_LOCK_DEFINITION void SharedLock::unlock_shared(std::error_code& error) noe
 
 #ifdef __cpp_lib_jthread
 REDIS_LOCK_DEFINITION bool SharedLock::lock_shared(std::stop_token token) {
+  detail::ProgramEnd::let_pass();
   refuse_writer("lock_shared");
   const detail::OwnReading mine{readings_};
   return detail::acquire(*mine, "lock_shared", token, state().releasing());
