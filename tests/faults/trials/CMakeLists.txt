@@ -16,4 +16,7 @@ set_target_properties(redis_lock_trial PROPERTIES
   OUTPUT_NAME trial CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_trial PRIVATE
   redis_lock::compiled redis_lock_warnings redis_lock_test_support ${CMAKE_DL_LIBS})
+if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # of clang 14, it makes coroutines that cannot be assembled
+  target_compile_options(redis_lock_trial PRIVATE -fno-sanitize=function)
+endif()
 target_compile_definitions(redis_lock_trial PRIVATE $<$<BOOL:${is_sanitized}>:REDIS_LOCK_SANITIZED>)

@@ -4,7 +4,12 @@
 #include <functional>
 #include <future>
 #include <optional>
+#include <set>
 
+#ifdef __clang__  // whose coroutines this version of Asio does not recognise
+#define ASIO_HAS_CO_AWAIT
+#define ASIO_HAS_STD_COROUTINE
+#endif
 #include <asio.hpp>
 
 #include <redis_lock/asio.hpp>
@@ -34,8 +39,11 @@ class AnyLock {
   virtual void unlock() {}
   [[nodiscard]] virtual bool owns_lock() const { return true; }
 
+  /// Leaves it to the guard of the library to unlock, behind the function that it was given to.
+  virtual void leave_guard() {}
   virtual redis_lock::Waiting wait(const Limit&, Done) { return {}; }
   virtual void wait_on(asio::io_context&, asio::cancellation_slot, Done) {}
+  virtual void await_on(asio::io_context&, asio::cancellation_slot, Done) {}
   virtual void resume_on(asio::io_context&, Done) {}
 
  protected:
@@ -70,12 +78,29 @@ class LockOf : public AnyLock {
 /// A coroutine for which no other waits.
 struct Detached {
   struct promise_type {
+    promise_type() {
+      const std::lock_guard alone{mutex};
+      all.insert(this);
+    }
+    ~promise_type() {
+      const std::lock_guard alone{mutex};
+      all.erase(this);
+    }
     Detached get_return_object() { return {}; }
     std::suspend_never initial_suspend() noexcept { return {}; }
     std::suspend_never final_suspend() noexcept { return {}; }
     void return_void() {}
     void unhandled_exception() { std::terminate(); }
   };
+
+  /// Destroys those that are suspended. Their loop must not run.
+  static void destroy_all() {
+    while (!all.empty()) std::coroutine_handle<promise_type>::from_promise(**all.begin()).destroy();
+  }
+
+  static inline std::mutex mutex;
+  static inline std::set<promise_type*>& all =
+      *new std::set<promise_type*>;  // until the last late call
 };
 
 /// A lock that can be waited for without a thread.
@@ -90,45 +115,73 @@ class AsyncLockOf final : public LockOf<L> {
   /// Callbacks may still call what is below.
   ~AsyncLockOf() override { this->owned_.reset(); }
 
+  void unlock() override {
+    if (!leaves_guard_) LockOf<L>::unlock();
+  }
+  void leave_guard() override { leaves_guard_ = true; }
+
   redis_lock::Waiting wait(const Limit& limit, Done done) override {
-    const auto receive = [this, done](const redis_lock::Error* error, std::unique_lock<L> guard) {
-      done(error != nullptr ? error->what() : nullptr, any(std::move(guard)));
+    const auto receive = [this, done](const redis_lock::Error* error, std::unique_lock<L>&& guard) {
+      done(error != nullptr ? error->what() : nullptr, any(this, guard));
     };
     return limit ? async_lock_for(this->lock_, *limit, receive) : async_lock(this->lock_, receive);
   }
   void wait_on(asio::io_context& context, asio::cancellation_slot slot, Done done) override {
-    const auto receive = [this, done](const std::exception_ptr& error, std::unique_lock<L> guard) {
-      finish(done, error, std::move(guard));
+    const auto receive = [this, done](const std::exception_ptr& error,
+                                      std::unique_lock<L>&& guard) {
+      finish(done, error, any(this, guard));
     };
     async_lock(this->lock_,
                asio::bind_cancellation_slot(slot, asio::bind_executor(context, receive)));
   }
+  void await_on(asio::io_context& context, asio::cancellation_slot slot, Done done) override {
+    asio::co_spawn(context, await(this, life_, slot, std::move(done)), asio::detached);
+  }
   void resume_on(asio::io_context& context, Done done) override {
-    [](AsyncLockOf& self, asio::io_context& loop, Done finally) -> Detached {
+    [](AsyncLockOf* self, asio::io_context& loop, Done finally) -> Detached {
       std::exception_ptr error;
       std::unique_lock<L> guard;
       const auto post = [&loop](auto function) { asio::post(loop, std::move(function)); };
       try {
-        guard = co_await async_lock(self.lock_, redis_lock::resume_on(post));
+        guard = co_await async_lock(self->lock_, redis_lock::resume_on(post));
       } catch (...) {
         error = std::current_exception();
       }
-      self.finish(finally, error, std::move(guard));
-    }(*this, context, std::move(done));
+      finish(finally, error, any(self, guard));
+    }(this, context, std::move(done));
   }
 
  private:
-  [[nodiscard]] Guard any(std::unique_lock<L> guard) {
-    return guard.release() != nullptr ? this->guard() : Guard{};
+  /// Begins when the loop runs it: the lock may be gone by then.
+  static asio::awaitable<void> await(AsyncLockOf* self, std::weak_ptr<void> life,
+                                     asio::cancellation_slot slot, Done done) {
+    std::exception_ptr error;
+    std::unique_lock<L> guard;
+    auto token = asio::bind_cancellation_slot(slot, asio::use_awaitable);
+    try {
+      if (!life.expired()) guard = co_await async_lock(self->lock_, std::move(token));
+    } catch (...) {
+      error = std::current_exception();
+    }
+    finish(done, error, any(self, guard));
   }
-  void finish(const Done& done, const std::exception_ptr& error, std::unique_lock<L> guard) {
+  /// If the guard is empty, `self` may be gone.
+  [[nodiscard]] static Guard any(AsyncLockOf* self, std::unique_lock<L>& guard) {
+    if (!guard) return {};
+    if (!self->leaves_guard_) guard.release();
+    return self->guard();
+  }
+  static void finish(const Done& done, const std::exception_ptr& error, Guard guard) {
     try {
       if (error) std::rethrow_exception(error);
     } catch (const std::exception& thrown) {
       return done(thrown.what(), {});
     }
-    done(nullptr, any(std::move(guard)));
+    done(nullptr, std::move(guard));
   }
+
+  const std::shared_ptr<void> life_ = std::make_shared<char>();
+  bool leaves_guard_ = false;
 };
 
 /// Whether the wait of this thread, once it has the lock, does what others wait for. A refresh does not.

@@ -49,10 +49,14 @@ struct Place {
                     rival = factor("rival", "none"), option = factor("option", "none"),
                     code = factor("code", "returns"), hook = factor("hook", "done"),
                     guard = factor("guard", "kept"), home = factor("home", "scope"),
-                    end = factor("end", "rest"), trouble = factor("trouble", "none");
+                    order = factor("order", "locks"), end = factor("end", "rest"),
+                    trouble = factor("trouble", "none");
   const bool knows_scripts = factor("scripts", "known") == "known",
              has_jitter = factor("jitter", "no") == "yes",
              holds_another = factor("also", "nothing") == "holds",
+             has_long_line = factor("line", "short") == "long",
+             is_owned_by_wait = factor("owner", "program") == "wait",
+             forks = factor("forks", "never") == "each_step",
              is_told = factor("told", "all") == "all";
   const bool is_quorum = servers == "quorum", is_cluster = servers == "cluster",
              is_sentinel = servers == "sentinel", is_stale = near == "one_stale";
@@ -76,7 +80,8 @@ struct Place {
   const bool may_lose = (is_quorum && many > 1 && suffers({"taken", "away"})) ||
                         (option == "no_renewal" && end == "stop");
 
-  [[nodiscard]] bool on_loop() const { return wait == "asio" || wait == "coroutine"; }
+  [[nodiscard]] bool on_loop() const { return on_asio() || wait == "coroutine"; }
+  [[nodiscard]] bool on_asio() const { return wait == "asio" || wait == "awaitable"; }
   [[nodiscard]] bool ends_at_once() const { return end == "exit" || end == "return"; }
   /// Whether the trouble is one of these.
   [[nodiscard]] bool suffers(std::initializer_list<std::string> troubles) const {
@@ -88,6 +93,12 @@ struct Place {
   [[nodiscard]] milliseconds soon() const {
     return (is_call || is_quorum ? 4 : 2) * trip + (option == "min_hold" ? 500ms : 0ms) +
            (is_quorum && suffers({"frozen", "pause"}) ? 4000ms : 0ms);
+  }
+  /// How long another process may need more: if no destructor of the Client runs, it learns of a min_hold by its next look.
+  [[nodiscard]] milliseconds later() const {
+    const bool is_client_left =
+        (end == "exit" && home != "global") || home == "heap" || holds_another || code == "nested";
+    return option == "min_hold" && ends_at_once() && is_client_left ? 3s : 0s;
   }
 
   /// How long a packet needs to a server: the third number of its address. Of a quorum, of the sentinels, or of a cluster,
@@ -133,6 +144,7 @@ struct Board {
   std::atomic<milliseconds>
       late;  ///< by how much the slowest answer was late that measures this machine
   std::atomic<bool> no_threads;  ///< the program can start none
+  std::atomic<int> waiting;      ///< at the servers, while a long line is being formed
   std::atomic<int> excused;      ///< locks that their leases may free: abandoned, lost, or failed
   std::atomic<bool> held[most_waits], rival_has[most_waits];
   std::atomic<Time> unlocked[most_waits], next[most_waits];  ///< next: when the rival had it

@@ -6,6 +6,7 @@
 #include <csignal>
 #include <deque>
 
+#include "children.hpp"
 #include "faults/campaign/dice.hpp"
 #include "support/child.hpp"
 #include "support/redis.hpp"
@@ -38,7 +39,8 @@ struct Wait {
   std::stop_source stop;
   asio::cancellation_signal signal;
   std::atomic<pthread_t> thread{};
-  std::mutex mutex;  ///< for what follows
+  std::shared_ptr<AnyLock> owned;  ///< until the wait begins, if that is to own its lock
+  std::mutex mutex;                ///< for what follows
   redis_lock::Waiting waiting;
   std::shared_ptr<void> service;  ///< its last owner is the callback of this wait
 };
@@ -54,9 +56,13 @@ class UserProgram {
     make_locks();
     take_another_lock();
     if (place.on_loop()) start_loop();
-    board->begun = steady_clock::now();
-    for (auto& wait : waits_) begin(wait);
-    if (place.code == "drops") home.clients.clear();  // the locks are the last owners
+    if (place.has_long_line) {
+      form_line();
+    } else {
+      board->begun = steady_clock::now();
+      for (auto& wait : waits_) begin(wait);
+    }
+    if (place.code == "drops" || place.order == "clients") drop_clients();
     interfere();
     await_end_of_waits();
     give_back_another_lock();
@@ -81,6 +87,7 @@ class UserProgram {
   /// The state of one name among the waits of this program.
   struct Line {
     const AnyLock* holder = nullptr;
+    int latest_turn = -1;       ///< index of the wait
     Time free_since{}, made{};  ///< made: when the first holder that makes the value was ready
   };
 
@@ -89,6 +96,7 @@ class UserProgram {
     auto& object = objects_.emplace_back();
     auto lock = make_lock(place.kind, home_->clients, name, options_of(object, keeps));
     object.lock = lock.get();
+    if (place.forks) object.on_call = [this](const char* step) { fork_at(step); };
     return lock;
   }
   void make_locks() {
@@ -105,6 +113,8 @@ class UserProgram {
       if (i == 0 || place.names != "object")
         home_->locks.push_back(make(name, is_in_event ? service : nullptr));
       auto& wait = waits_.emplace_back(objects_.back(), name, i);
+      if (place.is_owned_by_wait)
+        wait.owned = home_->locks.empty() ? waits_.front().owned : give_away(wait.object);
       if (!is_in_event) wait.service = service;
       if (is_in_event && place.code != "returns" && place.code != "drops") {
         wait.object.user = [this, &wait] {
@@ -112,6 +122,29 @@ class UserProgram {
         };
       }
     }
+  }
+
+  /// Takes the latest lock from the program. Its last owner destroys it.
+  [[nodiscard]] std::shared_ptr<AnyLock> give_away(Object& object) {
+    auto lock = std::move(home_->locks.back());
+    home_->locks.pop_back();
+    if (place.is_async) lock->leave_guard();
+    return {lock.release(), [&object](AnyLock* last) {
+              delete last;
+              object.is_gone = true;
+            }};
+  }
+  /// The locks are their last owners.
+  void drop_clients() {
+    std::vector<redis_lock::Client> last;
+    const std::lock_guard alone{mutex_};
+    last.swap(home_->clients);
+  }
+  /// `held`: by the caller; null: nothing is.
+  void fork_at(const char* step, const AnyLock* held = nullptr) {
+    if (!place.forks) return;
+    const std::lock_guard alone{mutex_};
+    if (!is_ending_) children_.fork_at(step, home_->clients, held);
   }
 
   /// A lock that is held all the time, with a short lease.
@@ -144,9 +177,9 @@ class UserProgram {
 
   void start_loop() {
     loop_ = std::thread{[this] {
-      for (is_ours = true; !context_.stopped();) {
+      for (is_ours = true; !context_->stopped();) {
         try {
-          context_.run();
+          context_->run();
         } catch (int) {  // by user code
         }
       }
@@ -158,18 +191,38 @@ class UserProgram {
   [[nodiscard]] static AnyLock::Limit limit_of(const Wait& wait) {
     static constexpr std::array limits{4000ms, 700ms, 300ms};
     if (!place.is_limited) return std::nullopt;
+    if (place.has_long_line) return 60s;
     return limits[static_cast<std::size_t>(wait.index + place.many / 40) % 3];
+  }
+  /// Holds the name until all waits have come to the servers, one after another. The trouble begins then.
+  void form_line() {
+    const auto kind = place.is_call ? "Lock" : place.kind;
+    make_lock(kind, home_->clients, "n0", {})->use({}, nullptr, [this](const Guard&) {
+      for (auto& wait : waits_) {
+        begin(wait);
+        if (!eventually([&] { return board->waiting > wait.index; }, 10 * place.trip + 10s))
+          die("hang", "a wait does not come to the servers");
+        std::this_thread::sleep_for(100ms);  // waits of a fixed length would end at different times
+      }
+      board->begun = steady_clock::now();
+    });
   }
   void begin(Wait& wait) {
     ++wait.times;
     wait.begun = steady_clock::now();
+    start(wait, std::move(wait.owned));
+    fork_at("the beginning of a wait");
+  }
+  /// `owned`: null if the program owns the lock.
+  void start(Wait& wait, std::shared_ptr<AnyLock> owned) {
     auto& lock = *wait.object.lock;
-    const auto done = [this, &wait](const char* error, Guard guard) {
+    const auto done = [this, &wait, owned](const char* error, Guard guard) {
       const Call call{wait.object, "done"};
       end(wait, error, std::move(guard));
     };
-    if (place.wait == "asio") return lock.wait_on(context_, wait.signal.slot(), done);
-    if (place.wait == "coroutine") return lock.resume_on(context_, done);
+    if (place.wait == "asio") return lock.wait_on(*context_, wait.signal.slot(), done);
+    if (place.wait == "awaitable") return lock.await_on(*context_, wait.signal.slot(), done);
+    if (place.wait == "coroutine") return lock.resume_on(*context_, done);
     if (place.is_async) {
       const auto waiting = lock.wait(limit_of(wait), done);
       const std::lock_guard alone{wait.mutex};
@@ -178,8 +231,9 @@ class UserProgram {
       block(wait);
     } else {
       const std::lock_guard alone{mutex_};
-      threads_.emplace_back([this, &wait] {
+      threads_.emplace_back([this, &wait, owned]() mutable {
         is_ours = true;
+        const auto own = std::move(owned);
         block(wait);
       });
     }
@@ -221,6 +275,8 @@ class UserProgram {
     const bool counts = !guard || !place.is_call;
     const std::shared_ptr<void> counted{nullptr, [&](void*) { counts ? count(wait) : void(); }};
     if (guard) note_hold(wait);
+    if (guard) fork_at("holding", place.is_call ? nullptr : wait.object.lock);
+    if (guard && place.has_long_line && wait.times == 1) std::this_thread::sleep_for(400ms);
     if (is_done) expect_soon(wait, &Line::made);
     if (guard && place.guard == "kept" && place.many <= 40)
       std::this_thread::sleep_for(milliseconds{wait.index % 20});
@@ -238,6 +294,7 @@ class UserProgram {
   }
   void count(Wait& wait) {
     ++wait.ended;
+    ++ends_;
     news_.notify_one();
   }
 
@@ -281,6 +338,12 @@ class UserProgram {
         lock->owns_lock())
       fault("two holders", wait.name + (has_rival ? ": another process has it" : ""));
     holder = lock;
+    if (place.has_long_line && wait.times == 1 && place.suffers({"none", "flush"})) {
+      const int before = std::exchange(lines_[wait.name].latest_turn, wait.index);
+      if (before > wait.index)
+        fault("order",
+              "wait " + std::to_string(wait.index) + " behind wait " + std::to_string(before));
+    }
     board->held[wait.index] = true;
   }
   void unlock(const Wait& wait, Guard& guard) {
@@ -295,11 +358,14 @@ class UserProgram {
     }
     guard.unlock();
     guard.release();
+    fork_at("unlock");
   }
 
   /// User code: with the guard of its wait, or in on_event(released), with none.
   void call_user(Wait& wait, Guard* guard) {
     ++user_calls_;
+    ++posting_users_;
+    const std::shared_ptr<void> left{nullptr, [this](void*) { --posting_users_; }};
     if (is_ending_) return;
     const auto& code = place.code;
     const bool has_lock = guard == nullptr || *guard;
@@ -362,8 +428,8 @@ class UserProgram {
   void cancel(Wait& wait) {
     wait.is_cancelled = true;
     wait.stop.request_stop();
-    if (place.wait == "asio")
-      asio::post(context_, [&wait] { wait.signal.emit(asio::cancellation_type::all); });
+    if (place.on_asio())
+      asio::post(*context_, [&wait] { wait.signal.emit(asio::cancellation_type::all); });
     const auto thread = wait.thread.load();
     if (thread != pthread_t{} && place.wait != "stop") ::pthread_cancel(thread);
     const std::lock_guard alone{wait.mutex};
@@ -381,7 +447,9 @@ class UserProgram {
     if (!lock) return;
     if (place.code != "destroys" || place.hook == "event")
       unlock_handed();  // a guard ends before its lock
+    destroyed_here = &object;
     lock.reset();
+    destroyed_here = nullptr;
     object.is_gone = true;
   }
 
@@ -391,16 +459,31 @@ class UserProgram {
     std::this_thread::sleep_for(dice_.draw_time(0ms, 3 * place.trip + 60ms));
     if (end == "stop") stop_loop();
     if (end == "fork") fork_and_clean_up();
+    if (place.order == "loop") destroy_loop();
     for (auto& wait : waits_) {
       if (end == "cancel") cancel(wait);
       if (end != "destroy") continue;
       std::packaged_task<void()> task{[&] { destroy(wait.object); }};
-      place.on_loop() ? asio::post(context_, std::ref(task)) : task();
+      place.on_loop() && loop_.joinable() && place.order != "beside"
+          ? asio::post(*context_, std::ref(task))
+          : task();
       task.get_future().wait();
     }
   }
+  /// Its handlers and coroutines end without a call, and their waits with them.
+  void destroy_loop() {
+    context_->stop();
+    loop_.join();
+    unlock_handed();
+    is_ending_ = true;
+    static_cast<void>(eventually([this] { return posting_users_ == 0; }));
+    Detached::destroy_all();
+    work_.reset();
+    context_.reset();
+    for (auto& wait : waits_) wait.ended = wait.times.load();
+  }
   void stop_loop() {
-    context_.stop();
+    context_->stop();
     loop_.join();
     unlock_handed();
     std::this_thread::sleep_for(2 * place.trip + 20ms);
@@ -418,7 +501,7 @@ class UserProgram {
       board->free_since = steady_clock::now();
       std::this_thread::sleep_for(place.soon() + board->slack() + 1500ms);
     }
-    context_.restart();
+    context_->restart();
     start_loop();
   }
   void fork_and_clean_up() {
@@ -446,8 +529,9 @@ class UserProgram {
     const auto is_open = [](const Wait& wait) { return wait.ended < wait.times; };
     auto latest = steady_clock::now();
     for (long open = 0, before = 0;
-         (open = std::count_if(waits_.begin(), waits_.end(), is_open)) > 0; before = open) {
-      if (open != before) latest = steady_clock::now();
+         (open = std::count_if(waits_.begin(), waits_.end(), is_open)) > 0;) {
+      if (const long ends = ends_; std::exchange(before, ends) != ends)
+        latest = steady_clock::now();
       if (since(latest) > 22s) die("hang", std::to_string(open) + " waits do not end");
       if (!unlocks_all_at_once) unlock_handed();
       std::unique_lock alone{mutex_};
@@ -459,6 +543,11 @@ class UserProgram {
       const std::lock_guard alone{wait.mutex};
       wait.service.reset();
     }
+    const auto is_gone = [](const Wait& wait) { return wait.object.is_gone.load(); };
+    if (place.is_owned_by_wait &&
+        !eventually([&] { return std::all_of(waits_.begin(), waits_.end(), is_gone); }, 22s))
+      die("hang", "a lock outlives the wait that owned it");
+    children_.await_all();
   }
 
   // What must hold in the end.
@@ -515,16 +604,20 @@ class UserProgram {
   std::vector<std::unique_ptr<AnyLock>> seconds_;
   std::unique_ptr<AnyLock> another_;
   Guard guard_of_another_;
-  asio::io_context context_;
-  asio::executor_work_guard<asio::io_context::executor_type> work_{context_.get_executor()};
+  std::unique_ptr<asio::io_context> context_ = std::make_unique<asio::io_context>();
+  std::optional<asio::executor_work_guard<asio::io_context::executor_type>> work_{
+      context_->get_executor()};
   std::thread loop_;
-  std::atomic<int> user_calls_{0};
+  std::atomic<int> user_calls_{0},
+      posting_users_{0};       // so far; those that run, and may use the loop
+  std::atomic<long> ends_{0};  // of waits
   std::atomic<bool> is_ending_{false};
 
   std::mutex mutex_;  // for all below
   std::condition_variable news_;
   std::vector<std::thread> threads_;
   std::map<std::string, Line> lines_;
+  Children children_;
   std::vector<std::pair<Wait*, Guard>> handed_;  // guards that the main thread unlocks
 };
 

@@ -15,7 +15,7 @@ sys.dont_write_bytecode = True
 import tables  # noqa: E402
 from tables import FACTORS, USUAL  # noqa: E402
 
-# No busy machine explains these: they are printed even if they come once. Others must come again, also when few trials run.
+# No busy machine explains these: they need not come twice in a row. All must come again when few trials run.
 CERTAIN = 'crash', 'two holders', 'called twice', 'sanitizer', 'call after lock', 'call without client', 'calls overlap'
 
 
@@ -50,6 +50,8 @@ class Search:
             return []
         found = self.run(*job)
         again = self.run(*job) if set(found) - set(CERTAIN) else {}
+        for kind in set(found) - set(CERTAIN) - set(again):
+            print(f'     once:  {found[kind][:200]}\n      {" ".join(command(*job))}', flush=True)
         return [(kind, text, job) for kind, text in found.items() if kind in CERTAIN or kind in again]
 
     def is_known(self, failure):
@@ -72,14 +74,14 @@ class Search:
         return trial
 
     def explain(self, failures):
-        """Reduces failures of one kind until all are explained. Returns whether there are any."""
+        """Reduces failures of one kind until all are explained. Returns whether there are any. One of them must come again, even
+        if the time is over: a machine that is too slow for the run is no fault."""
         is_any = False
-        while failures and not self.is_over():
+        while failures and not (is_any and self.is_over()):
             plainest = kind, text, job = min(failures, key=lambda failure: len(odd_values(failure[2][0])))
             if not any(kind in self.run(*job) for _ in range(3 if kind in CERTAIN else 1)):
                 failures.remove(plainest)
-                if kind in CERTAIN:
-                    print(f'     once:  {text[:200]}\n      {" ".join(command(*job))}', flush=True)
+                print(f'     once:  {text[:200]}\n      {" ".join(command(*job))}', flush=True)
                 continue
             is_any = True
             least = self.reduce(kind, *job)
@@ -88,7 +90,7 @@ class Search:
             failures = rest
         for _, text, job in failures:  # not reduced, for lack of time
             print(f'   1 trial:  {text[:200]}\n      {" ".join(command(*job))}', flush=True)
-        return is_any or bool(failures)
+        return is_any
 
     def search(self, seed):
         """Returns whether nothing new was found."""
@@ -127,7 +129,7 @@ def main():
     parser.add_argument('kind', choices=['short', 'long'], help='all pairs of values; all triples, then others until the time is over')
     parser.add_argument('--seed', type=int, default=1)
     parser.add_argument('--minutes', type=float, default=60)
-    parser.add_argument('--at-once', type=int, default=12 * os.cpu_count())
+    parser.add_argument('--at-once', type=int, default=14 * os.cpu_count())
     parser.add_argument('--share', type=int, default=1, help='runs one trial of so many')
     parser.add_argument('--sanitized', nargs='*', default=[], help='two other builds, for a tenth of the trials each')
     options = parser.parse_args()

@@ -10,9 +10,10 @@ FACTORS = {  # the usual value first
     'greeting': ['none', 'name', 'password'],
     'scripts': ['known', 'unknown'],
     'class': ['Lock', 'SharedLock', 'reading', 'Semaphore', 'Cache', 'call_once', 'Leader'],
-    'wait': ['lock', 'for', 'stop', 'callback', 'callback_for', 'asio', 'coroutine'],
+    'wait': ['lock', 'for', 'stop', 'callback', 'callback_for', 'asio', 'awaitable', 'coroutine'],  # awaitable: a coroutine of Asio
     'many': ['1', '40', '1500'],  # waits at once
     'names': ['own', 'one', 'object'],  # of each wait; or all wait for one name, or for one lock object
+    'line': ['short', 'long'],  # long: the waits begin one after another, and the last one has its turn after more than 3 s
     'rival': ['none', 'before', 'behind'],  # another process has the locks first, or wants them next
     'also': ['nothing', 'holds'],  # another lock all the time
     'option': ['none', 'id', 'fencing', 'deferred', 'min_hold', 'handoffs', 'no_renewal', 'short_lease', 'short_timeout'],
@@ -21,12 +22,16 @@ FACTORS = {  # the usual value first
     'guard': ['kept', 'handed'],  # the callback unlocks, or the main thread
     'told': ['all', 'nothing'],  # whether the callbacks of Options are set
     'home': ['scope', 'heap', 'global'],  # of locks and Client
+    'owner': ['program', 'wait'],  # of a lock object; wait: its callbacks, handlers, coroutines or threads alone
+    'order': ['locks', 'clients', 'loop', 'beside'],  # what is destroyed first; beside: the locks, while another thread runs the loop
+    'forks': ['never', 'each_step'],  # a child looks at what it has inherited, takes a lock, and exits
     'end': ['rest', 'cancel', 'destroy', 'stop', 'exit', 'return', 'fork'],
     'trouble': ['none', 'flush', 'drop', 'pause', 'frozen', 'restart', 'empty', 'away', 'failover', 'moved', 'migration', 'taken',
                 'stopped', 'threads', 'files'],
 }
 USUAL = {name: values[0] for name, values in FACTORS.items()}
-THREADS, LOOPS, CALLS = 'wait=lock,for,stop', 'wait=asio,coroutine', 'class=Cache,call_once,Leader'
+SLOW = ('line', 'long'), ('many', '1500'), ('end', 'stop')  # only for combinations that no other trial has
+THREADS, LOOPS, CALLS = 'wait=lock,for,stop', 'wait=asio,awaitable,coroutine', 'class=Cache,call_once,Leader'
 
 IMPOSSIBLE = f'''
 servers=one near=one_near,one_far,one_stale
@@ -58,7 +63,8 @@ class=Leader option=no_renewal
 wait=lock,for code=cancels
 wait=callback,callback_for end=stop
 wait=coroutine end=cancel
-wait=coroutine code=cancels,throws
+wait=coroutine code=cancels
+wait=awaitable,coroutine code=throws
 many=1500 names=one,object                        # one after another: too long
 many=1500 code=long,nested,drops
 many=1500 option=short_timeout                    # the machine is too slow for it
@@ -66,13 +72,30 @@ many=1500 servers=quorum,sentinel,cluster
 many=1500 trouble=files,threads
 {LOOPS} code=long,nested                          # the program would block its own loop
 names=object code=destroys                        # other waits use it
-names=object end=destroy
+names=object end=destroy order=locks,clients,beside
 names=one,object code=drops
 told=nothing hook=event
 code=drops end=fork
 servers=quorum code=nested end=exit,return        # the second release has to connect first, and no destructor waits for it
+servers=quorum {LOOPS},callback,callback_for end=exit,return home=scope,heap  # nor for one that is left to the loop
+servers=quorum {LOOPS},callback,callback_for end=exit,return also=holds
 home=heap option=id end=exit,return               # no destructor waits for releases that others are before
 end=stop trouble=stopped,threads,files
+end=stop many=1500 trouble=pause,frozen,restart,empty,away  # when the last grant comes depends on the machine
+line=long names=own,object
+line=long many=1,1500
+line=long rival=before,behind                     # the waiters are counted at the servers
+line=long class=reading,Cache,call_once           # they take no turns
+line=long end=stop
+owner=wait end=stop
+owner=wait end=destroy order=locks,clients,beside # the program can only destroy their owners
+owner=wait code=again,destroys,drops
+owner=wait guard=handed
+order=loop,beside {THREADS},callback,callback_for
+order=loop,beside end=rest,cancel,stop,exit,return,fork
+order=beside wait=awaitable                       # it begins to wait when the loop runs it
+order=loop code=again
+forks=each_step many=1500
 '''
 
 
@@ -127,7 +150,7 @@ def cover(factors, strength, dice):
                 def gain(value):
                     new = ((name, value), )
                     return sum(tuple(sorted(some + new, key=lambda pair: order[pair[0]])) in left
-                               for some in itertools.combinations(have, strength - 1)), dice.random()
+                               for some in itertools.combinations(have, strength - 1)), new[0] not in SLOW, dice.random()
                 trial[name] = values[0] if dice.random() < 0.5 else max(values, key=gain)
             if len(trial) == len(names):
                 trials.append(trial)

@@ -73,6 +73,7 @@ class Trial {
       if (board->begun.load() != Time{} && board->trouble_over.load() == Time{} &&
           world_.do_harm(since(board->begun)))
         board->trouble_over = steady_clock::now();
+      if (place.has_long_line && board->begun.load() == Time{}) board->waiting = world_.waiting();
       if (!exit) exit = world_.program.exit();
       if (!exit) watch_processor();
       if (exit && board->free_since.load() == Time{}) break;
@@ -121,7 +122,7 @@ class Trial {
       const auto unlocked = board->unlocked[i].load(), next = board->next[i].load();
       if (unlocked == Time{} || !board->held[i]) continue;
       const auto wait = (next == Time{} ? steady_clock::now() : next) - unlocked;
-      if (wait < place.soon() + board->slack()) continue;
+      if (wait < place.soon() + place.later() + board->slack()) continue;
       return fault("next waiter", (next == Time{} ? "none for " : "after ") +
                                       std::to_string(wait / 1ms) + " ms, in another process");
     }

@@ -78,21 +78,29 @@ struct Object {
   std::atomic<bool> is_gone{false}, is_given_up{false};
   std::atomic<int> inside{0};
   std::atomic<const char*> caller{""};
-  std::function<void()> user;  ///< user code in on_event(released)
+  std::function<void()> user;                     ///< user code in on_event(released)
+  std::function<void(const char* step)> on_call;  ///< of any callback; may be null
 };
+
+/// The object that this thread is destroying; null: none.
+inline thread_local const Object* destroyed_here = nullptr;
 
 /// Stands in each function that the library calls.
 class Call {
  public:
-  /// Callbacks of waits may run beside others, and like errors, behind the end of the lock: see async.hpp.
+  /// Callbacks of waits may run beside others, and like errors, behind the end of the lock: see async.hpp. If a
+  /// callback destroys its lock, the events that were pending come inside it.
   Call(Object& object, const char* what)
-      : object_(object), is_counted_(!is_ours && what != "done"s && what != "on_wait_ended"s) {
+      : object_(object),
+        is_counted_(!is_ours && &object != destroyed_here && what != "done"s &&
+                    what != "on_wait_ended"s) {
     if (::getpid() != own_process) fault("call in child", what);
     if (client_is_gone) {
       fault("call without client", what);
     } else if (object.is_gone && what != "done"s && what != "on_error"s) {
       fault("call after lock", what);
     }
+    if (object.on_call) object.on_call(what);
     if (!is_counted_) return;
     if (object.inside++ > 0) fault("calls overlap", what + (" and "s + object.caller.load()));
     object.caller = what;

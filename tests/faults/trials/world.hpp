@@ -100,6 +100,12 @@ class World {
     if (place.is_quorum) return counts.at(1);
     return std::accumulate(counts.begin(), counts.end(), 0);
   }
+  /// How many clients wait for a lock, on all servers.
+  [[nodiscard]] int waiting() {
+    long long waiting = 0;
+    for (auto& node : nodes_) waiting += node.redis.info("blocked_clients");
+    return static_cast<int>(waiting);
+  }
   /// Whether a server that does not belong to the others has been asked for a lock, and had to grant it.
   [[nodiscard]] bool has_strange_lock() {
     return stranger_ && stranger_->is_master() &&
