@@ -40,17 +40,24 @@ template <class Post>
 class Resumption final : public WaitReceiver,
                          public std::enable_shared_from_this<Resumption<Post>> {
  public:
-  explicit Resumption(Post post) : WaitReceiver(Kind::poster), post_(std::move(post)) {}
+  explicit Resumption(Post post)
+      : WaitReceiver(Kind::poster), post_(std::make_shared<Post>(std::move(post))) {}
 
   void receive(const std::shared_ptr<PendingAcquisition>& from) noexcept override {
     if (is_posted_.exchange(true)) return;  // it looks soon
-    post_([self = this->shared_from_this(), from] { self->resume(*from); });
+    const std::lock_guard guard{mutex_};
+    if (const auto post = post_)  // it may resume the coroutine at once
+      (*post)([self = this->shared_from_this(), from] { self->resume(*from); });
   }
 
   /// Called when the coroutine has its outcome, or is destroyed: then its loop may soon be gone.
   void end() noexcept {
     coroutine = nullptr;
-    post_.close();
+    if (made_in_ != process_generation()) return;  // no thread of a child posts
+    {
+      const std::lock_guard guard{mutex_};
+      post_.reset();
+    }
     if (const auto waits = this->acquisition.lock()) waits->cancel();
   }
 
@@ -67,7 +74,9 @@ class Resumption final : public WaitReceiver,
     coroutine.resume();
   }
 
-  Closable<Post> post_;
+  const unsigned made_in_ = process_generation();
+  std::recursive_mutex mutex_;  // guards post_, and is held during its call
+  std::shared_ptr<Post> post_;  // null after end()
   std::atomic<bool> is_posted_{false};
 };
 

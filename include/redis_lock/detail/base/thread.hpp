@@ -10,8 +10,6 @@
 #include <functional>
 #include <limits>
 #include <memory>
-#include <mutex>
-#include <optional>
 #include <string>
 #include <string_view>
 #include <system_error>
@@ -134,41 +132,6 @@ struct ForkCounter {
 [[nodiscard]] inline unsigned process_generation() noexcept {
   return ForkCounter::forks.load(std::memory_order_relaxed);
 }
-
-/// A function of the application that threads of the library call, one at a time, until close(): what it uses may be gone then.
-template <class Function>
-class Closable : Pinned {
- public:
-  explicit Closable(Function function) : function_(std::move(function)) {}
-
-  template <class... Arguments>
-  void operator()(Arguments&&... arguments) {
-    const std::lock_guard guard{mutex_};
-    if (is_closed_) return;
-    ++calls_;
-    (*function_)(std::forward<Arguments>(arguments)...);
-    --calls_;
-    if (is_closed_) destroy();
-  }
-  /// Waits for the end of a call, unless the caller is in it, and destroys the function. A forked child has no thread that calls it.
-  void close() noexcept {
-    if (made_in_ != process_generation()) return;
-    const std::lock_guard guard{mutex_};
-    is_closed_ = true;
-    destroy();
-  }
-
- private:
-  void destroy() noexcept {
-    if (calls_ == 0) function_.reset();
-  }
-
-  const unsigned made_in_ = process_generation();
-  std::recursive_mutex mutex_;  // guards all below
-  std::optional<Function> function_;
-  int calls_ = 0;  // one inside the other
-  bool is_closed_ = false;
-};
 
 /// The part of a ProcessLocal that does not depend on the state.
 class ProcessStates : Pinned {
