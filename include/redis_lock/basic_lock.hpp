@@ -42,6 +42,10 @@ class WaitReceiver;
 /// **pthread_cancel().** Members that block are cancellation points, and a cancelled one acquires
 /// nothing. unlock(), the destructor and the overloads with std::error_code are not.
 ///
+/// **The end of the program.** A static object is released, and its memory stays for threads that
+/// still hold it or wait for it. For 0.5 s after exit() has begun, other threads get no lock, so
+/// that they leave none behind. That does not hold for a wait over a borrowed context.
+///
 /// **fork().** In the child the object starts free. Nothing that the child does with it affects
 /// what the parent holds.
 template <class Backend>
