@@ -88,6 +88,11 @@ struct Place {
     return std::count(troubles.begin(), troubles.end(), trouble) > 0;
   }
   [[nodiscard]] bool suffers_itself() const { return suffers({"stopped", "threads", "files"}); }
+  /// Whether the waits of a long line must have their turns in order. A waiter of a quorum tries the other nodes every 3 s, and
+  /// loses its place if that meets a hand-off, which takes a round trip.
+  [[nodiscard]] bool keeps_order() const {
+    return has_long_line && suffers({"none", "flush"}) && (!is_quorum || far == 0ms);
+  }
   /// How long the next waiter needs to have a lock. If its node of a quorum answers nothing for longer than a signal lasts, it
   /// looks again after 3 s and a timeout.
   [[nodiscard]] milliseconds soon() const {

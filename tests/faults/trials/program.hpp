@@ -338,7 +338,7 @@ class UserProgram {
         lock->owns_lock())
       fault("two holders", wait.name + (has_rival ? ": another process has it" : ""));
     holder = lock;
-    if (place.has_long_line && wait.times == 1 && place.suffers({"none", "flush"})) {
+    if (place.keeps_order() && wait.times == 1) {
       const int before = std::exchange(lines_[wait.name].latest_turn, wait.index);
       if (before > wait.index)
         fault("order",

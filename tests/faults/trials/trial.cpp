@@ -146,8 +146,8 @@ bool report(const std::string& log) {
       fault("sanitizer", line.substr(at + 9));
   }
   static const std::set<std::string> of_time{
-      "error",  "no lock",  "lost",      "renewal_failed", "abandoned",   "on_error",
-      "nested", "late end", "late lock", "next waiter",    "no recovery", "key left"};
+      "error",    "no lock",   "lost",        "renewal_failed", "abandoned", "on_error", "nested",
+      "late end", "late lock", "next waiter", "no recovery",    "key left",  "order"};
   std::map<std::string, std::pair<std::string, int>> kinds;
   int excused = 0;
   for (int i = 0; i < std::min<int>(most_faults, board->faults); ++i) {
