@@ -111,9 +111,10 @@ class Gate {
   /// must stay.
   [[nodiscard]] bool shut(milliseconds time) noexcept {
     const CancellationPause no_cancellation;
-    const auto is_inside = [] {};
-    return enter(after(Time::clock::now(), time), nullptr, FunctionRef<void()>{is_inside}) &&
-           waiters_ == 0;
+    const auto stay = [] {};
+    if (!enter(after(Time::clock::now(), time), nullptr, FunctionRef<void()>{stay})) return false;
+    const std::lock_guard guard{mutex_};  // the thread that has left may still have it
+    return queue_.empty();
   }
 
   /// If a thread waits, opens the gate for the first comer and returns true. Otherwise the caller stays inside.
