@@ -44,7 +44,8 @@ class WaitReceiver;
 ///
 /// **The end of the program.** A static object is released, and its memory stays for threads that
 /// still hold it or wait for it. For 0.5 s after exit() has begun, other threads get no lock, so
-/// that they leave none behind. That does not hold for a wait over a borrowed context.
+/// that they leave none behind. That does not hold for a wait over a borrowed context. If a thread
+/// other than the main one calls exit(), it holds only for objects made before the first lock.
 ///
 /// **fork().** In the child the object starts free. Nothing that the child does with it affects
 /// what the parent holds.
