@@ -189,14 +189,17 @@ TEST_P(ProcessExitAmongThreads, FreesAStaticLockForOthers) {
           if (guard) sleep_for_ever();
         });
       } else {
+        static std::atomic<bool> has_begun{false};
         std::thread{[use = GetParam()] {
           auto& wanted = use == Use::waits_by_its_own ? *own : lock;
+          has_begun = true;
           do {
             wanted.lock();
             if (use != Use::locks_again_and_again) sleep_for_ever();
             wanted.unlock();
           } while (true);
         }}.detach();
+        if (!eventually([] { return has_begun.load(); })) return 1;
       }
       std::this_thread::sleep_for(50ms);
       if (GetParam() == Use::locks_again_and_again) {
