@@ -526,6 +526,8 @@ class ReplacedServer : public ::testing::Test {
         return "-MOVED 2906 127.0.0.1:" + std::to_string(upper) + "\r\n";
       if (command.front() == "GET") return id == "new" ? bulk("holder") : "$-1\r\n";
       if (command.at(1) == "MYID") return bulk(id);
+      if (refuses_first.exchange(false)) refuses(id) = true;
+      if (refuses(id)) return "-LOADING Redis is loading the dataset in memory\r\n";
       ++questions;
       const auto half = [this](int port, int first) {
         return slots_at(port, first, first + 8191, port == old_port ? "old" : "new");
@@ -534,8 +536,14 @@ class ReplacedServer : public ::testing::Test {
     });
   }
 
+  [[nodiscard]] std::atomic<bool>& refuses(const std::string& id) {
+    return id == "old" ? old_refuses : new_refuses;
+  }
+
   std::atomic<int> lower{0}, upper{0}, questions{0};
   std::atomic<bool> moves{false};
+  std::atomic<bool> refuses_first{false};  // the next one that is asked for the slots, from then on
+  std::atomic<bool> old_refuses{false}, new_refuses{false};
   std::optional<FakeServer> old{member("old")};
   const FakeServer successor{member("new")};
   const int old_port = old->endpoint().port, new_port = successor.endpoint().port;
@@ -559,9 +567,10 @@ TEST_F(ReplacedServer, IsLookedForSoonIfASlotMoves) {
   Lock lock{uri, "job"};  // in the slot 2906
   EXPECT_FALSE(lock.locked());
   const int before = questions;
-  moves = true;
+  refuses_first = moves = true;
   EXPECT_TRUE(lock.locked());
-  EXPECT_TRUE(eventually([&] { return questions > before; }, 5s));
+  EXPECT_TRUE(eventually([&] { return old_refuses || new_refuses; }, 5s));
+  EXPECT_TRUE(eventually([&] { return questions > before; })) << "the other one is asked then";
 }
 
 }  // namespace

@@ -145,6 +145,11 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
   return {errc::connection_failed, text, Failure::Kind::transient};
 }
 
+/// Returns the failure of a reply that is overdue.
+[[nodiscard]] inline Failure no_reply() {
+  return {errc::timed_out, "no answer within the timeout", Failure::Kind::transient};
+}
+
 /// Returns whether hiredis has given up after its timeout. Where the two are one number, a compiler warns of both in one
 /// condition.
 [[nodiscard]] inline bool is_timeout(int error) noexcept {
@@ -157,15 +162,12 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
   const std::string text = context.errstr;
   switch (context.err) {
     case REDIS_ERR_IO:
-      if (is_timeout(error)) {
-        return {errc::timed_out, "no answer within the timeout", Failure::Kind::transient};
-      }
+      if (is_timeout(error)) return no_reply();
       if (error == ECONNRESET) return failure_of_end(context, text);
       break;
     case REDIS_ERR_EOF: return failure_of_end(context, text);
 #ifdef REDIS_ERR_TIMEOUT
-    case REDIS_ERR_TIMEOUT:  // on Windows
-      return {errc::timed_out, "no answer within the timeout", Failure::Kind::transient};
+    case REDIS_ERR_TIMEOUT: return no_reply();  // on Windows
 #endif
     case REDIS_ERR_PROTOCOL:
       if (text.find(R"("\x15")") != text.npos) {  // an alert of TLS

@@ -288,7 +288,7 @@ class Opening : Pinned {
     return without_secrets([this] {
       if (!connection_->go_on_exchange(first_, replies_)) {
         if (Time::clock::now() < due_) return false;
-        throw Failure{errc::timed_out, "no answer within the timeout", Failure::Kind::transient};
+        throw no_reply();
       }
       answered();
       accept_greeting();
@@ -432,9 +432,7 @@ inline std::shared_ptr<Opening> Topology::take_late(Slot slot) {
 
 inline MasterReport Topology::report_of(const Address& guide) try {
   const auto connection = finish(share<Opening>(*this, Opening::Way::guide, guide));
-  return endpoint_.sentinel
-             ? report_of_sentinel(connection->exchange(questions_to_sentinel()), guide)
-             : report_of_member(*connection, guide);
+  return report_in(connection->exchange(questions_to_guide()), guide);
 } catch (const Failure& failure) {
   throw named(role_of_guide(), guide, failure);
 }

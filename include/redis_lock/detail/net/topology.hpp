@@ -141,15 +141,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     const bool is_known = is_cluster() ? server_of(slot) != Address{} : !endpoint_.sentinel;
     return is_known ? nullptr : ask();
   }
-  /// Has the servers of the cluster asked again where the slots are, if one of them reports something new.
-  void compare(const SlotMap& map) {
-    {
-      const std::lock_guard guard{mutex_};
-      if (map == masters_.map && masters_.map.has_all_of(map)) return;
-    }
-    ask_anew();
-  }
-  void ask_anew() { (void)ask(); }
   /// Returns whether a slot has moved since the latest call.
   [[nodiscard]] bool take_move() noexcept { return has_moved_.exchange(false); }
 
@@ -163,16 +154,23 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     votes_.heard(sentinel, report);
     set_masters(std::move(report));
   }
-  /// Returns what to ask a sentinel.
-  [[nodiscard]] Commands questions_to_sentinel() const {
-    const auto& name = endpoint_.sentinel->master_name;
-    return std::move(Commands{}
-                         .add({"SENTINEL", "get-master-addr-by-name", name})
-                         .add({"SENTINEL", "MASTER", name}));
+  /// Returns one of the sentinels or servers of the cluster that know the way. Behind the last one, the first follows.
+  [[nodiscard]] Address guide_at(std::size_t place) const {
+    const std::lock_guard guard{mutex_};
+    const auto all = guides();
+    return all[place % all.size()];
   }
-  /// Reads the replies to that. Throws Failure.
-  [[nodiscard]] MasterReport report_of_sentinel(const Replies& replies,
-                                                const Address& address) const {
+  /// Returns what to ask it.
+  [[nodiscard]] Commands questions_to_guide() const {
+    if (is_cluster()) return Commands{}.add({"CLUSTER", "SLOTS"}).add({"CLUSTER", "MYID"});
+    const auto& name = endpoint_.sentinel->master_name;
+    return Commands{}
+        .add({"SENTINEL", "get-master-addr-by-name", name})
+        .add({"SENTINEL", "MASTER", name});
+  }
+  /// Reads its replies. Throws Failure.
+  [[nodiscard]] MasterReport report_in(const Replies& replies, const Address& address) const {
+    if (is_cluster()) return report_of_member(replies, address);
     constexpr auto command = "SENTINEL get-master-addr-by-name";
     const auto& master = replies.front();
     if (master.is_nil()) {
@@ -191,14 +189,19 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     }
     return report;
   }
-  /// Records what a sentinel says when it begins to announce.
-  void heard(const Address& sentinel, MasterReport report) {
-    const std::lock_guard guard{mutex_};
-    votes_.heard(sentinel, std::move(report));
+  /// Records what a Listener was told. If one server of a cluster reports something new, has the others asked, too.
+  void heard(const Address& guide, MasterReport report) {
+    std::unique_lock guard{mutex_};
+    if (is_cluster()) {
+      if (report.map == masters_.map && masters_.map.has_all_of(report.map)) return;
+      guard.unlock();
+      return (void)ask();
+    }
+    votes_.heard(guide, std::move(report));
     if (votes_.has_report() && votes_.is_decided(masters_, works_))
       set_masters(votes_.decide(masters_, works_, out_of_reach_));
   }
-  /// Returns the failure if that takes too long.
+  /// Returns the failure if a question to them takes too long.
   [[nodiscard]] Failure no_answer() const {
     return {errc::connection_failed, std::string("no ") + role_of_guide() + " has answered yet",
             Failure::Kind::transient};
@@ -445,9 +448,8 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   }
   /// Asks it. Blocks. Throws Failure.
   [[nodiscard]] MasterReport report_of(const Address& guide);
-  [[nodiscard]] static MasterReport report_of_member(Connection& member, const Address& address) {
-    const auto replies =
-        member.exchange(Commands{}.add({"CLUSTER", "SLOTS"}).add({"CLUSTER", "MYID"}));
+  [[nodiscard]] static MasterReport report_of_member(const Replies& replies,
+                                                     const Address& address) {
     MasterReport report{{replies.front(), address}};
     if (!replies.back().is_error()) report.reporter = replies.back().text;
     if (report.map.size() > 0) return report;
