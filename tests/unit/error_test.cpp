@@ -154,7 +154,8 @@ TEST(Failures, OfEveryEntryOfTheTableAreTested) {
 }
 
 TEST(Failures, OfAClusterSayWhatItNeeds) {
-  for (const std::string words : {"MOVED 3999 h:1", "ASK 3999 h:1", "CROSSSLOT Keys don't hash"})
+  for (const std::string words : {"MOVED 3999 h:1", "ASK 3999 h:1", "CROSSSLOT Keys don't hash",
+                                  "ERR CROSSSLOT Keys don't hash"})
     EXPECT_THAT(failure_of(error(words)).what(), HasSubstr("redis+cluster://"));
 }
 

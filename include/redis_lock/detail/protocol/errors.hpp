@@ -125,6 +125,11 @@ inline constexpr std::array known_errors{
           (says(error, "'EVAL") || says(error, "`EVAL") || says(error, "evalsha")));
 }
 
+/// Returns whether the keys of a command are in different slots. Some servers and proxies say ERR in front of the code.
+[[nodiscard]] inline bool is_about_several_slots(const Reply& reply) {
+  return reply.is_error("CROSSSLOT") || reply.is_error("ERR CROSSSLOT");
+}
+
 [[nodiscard]] inline Failure failure_of(const Reply& error) {
   switch (decision_on(error.text)) {
     case Decision::transient: return {errc::server_error, error.text, Failure::Kind::transient};
@@ -139,7 +144,7 @@ inline constexpr std::array known_errors{
   }
   if (error.is_error("MOVED") || error.is_error("ASK"))
     return {errc::server_error, error.text + " (a cluster needs redis+cluster://)"};
-  if (error.is_error("CROSSSLOT")) {
+  if (is_about_several_slots(error)) {
     return {errc::server_error,
             error.text +
                 " (all keys must be in one slot: use redis+cluster://, or if a proxy hides the "
