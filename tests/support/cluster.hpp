@@ -20,12 +20,7 @@ class ClusterFleet final : public Members {
   static constexpr auto node_timeout = 1000ms;
 
   explicit ClusterFleet(std::string password = {}) : Members(std::move(password)) {
-    while (size() < 2 * master_count) {
-      add_member({"--cluster-enabled", "yes", "--cluster-node-timeout",
-                  std::to_string(std::chrono::milliseconds{node_timeout}.count()),
-                  // However long ago a replica heard of its master: it takes over.
-                  "--cluster-replica-validity-factor", "0"});
-    }
+    while (size() < 2 * master_count) members_.push_back(new_node());
     introduce();
     await_stability();
   }
@@ -105,6 +100,23 @@ class ClusterFleet final : public Members {
       return std::any_of(replicas->begin(), replicas->end(), [](Redis& replica) {
         return replica.command("ROLE").elements.at(0).text == "master";
       });
+    });
+  }
+
+  /// Ends a replica of this master for good, and starts another one at a new address. All members must run.
+  void replace(Index replica, Index master) {
+    const auto gone = id_of(replica);
+    members_.at(replica) = new_node();
+    for (Index i = 0; i < size(); ++i) {
+      if (i == replica) continue;
+      require_ok(member(i).redis().command("CLUSTER", "FORGET", gone));
+      meet(replica, i);
+    }
+    follow(replica, master);
+    // Until then, the master ignores a request of the replica to hand over.
+    require_soon("the new replica", [&] {
+      const auto known = member(master).redis().command("CLUSTER", "REPLICAS", id_of(master));
+      return known.elements.empty() ? "its master does not know of it" : "";
     });
   }
 
@@ -194,6 +206,25 @@ class ClusterFleet final : public Members {
     require_ok(member(at).redis().command("CLUSTER", "SETSLOT", slot, state, id_of(other)));
   }
 
+  [[nodiscard]] std::unique_ptr<Member> new_node() {
+    return new_member({"--cluster-enabled", "yes", "--cluster-node-timeout",
+                       std::to_string(std::chrono::milliseconds{node_timeout}.count()),
+                       // However long ago a replica heard of its master: it takes over.
+                       "--cluster-replica-validity-factor", "0"});
+  }
+  void meet(Index one, Index other) {
+    require_ok(
+        member(one).redis().command("CLUSTER", "MEET", member(other).host(), member(other).port()));
+  }
+  /// Makes a member a replica, as soon as it knows of this master.
+  void follow(Index replica, Index master) {
+    const auto id = id_of(master);
+    require_soon("a replica", [&] {
+      const auto reply = member(replica).redis().command("CLUSTER", "REPLICATE", id);
+      return reply.is_error() ? reply.text : "";
+    });
+  }
+
   /// Makes a cluster of members that know nothing of each other.
   void introduce() {
     for (Index i = 0; i < members_.size(); ++i) {
@@ -205,16 +236,9 @@ class ClusterFleet final : public Members {
         };
         redis.add_slots(begin_of(i), begin_of(i + 1));
       }
-      for (Index j = 0; j < i; ++j)
-        require_ok(redis.command("CLUSTER", "MEET", members_[j]->host(), members_[j]->port()));
+      for (Index j = 0; j < i; ++j) meet(i, j);
     }
-    for (Index i = master_count; i < members_.size(); ++i) {
-      const auto master = id_of(i - master_count);
-      require_soon("a replica", [&] {
-        const auto reply = members_[i]->redis().command("CLUSTER", "REPLICATE", master);
-        return reply.is_error() ? reply.text : "";
-      });
-    }
+    for (Index i = master_count; i < members_.size(); ++i) follow(i, i - master_count);
   }
 
   [[nodiscard]] std::string unrest() override {

@@ -212,9 +212,9 @@ class Members {
   explicit Members(std::string password) : password_(std::move(password)) {}
   ~Members() = default;
 
-  void add_member(const std::vector<std::string>& arguments) {
-    members_.push_back(
-        despite_taken_ports([&] { return std::make_unique<Member>(password_, arguments); }));
+  /// Starts one at an address of its own.
+  [[nodiscard]] std::unique_ptr<Member> new_member(const std::vector<std::string>& arguments) {
+    return despite_taken_ports([&] { return std::make_unique<Member>(password_, arguments); });
   }
   /// Those that run and are so.
   template <class Condition>

@@ -123,9 +123,9 @@ class SentinelFleet final : public Members {
  public:
   explicit SentinelFleet(FleetPasswords passwords = {})
       : Members(passwords.servers), passwords_(std::move(passwords)) {
-    add_member({});
+    members_.push_back(new_member({}));
     auto& first = *members_.front();
-    while (size() < 3) add_member({"--replicaof", first.host(), std::to_string(first.port())});
+    while (size() < 3) members_.push_back(new_replica_of(first));
     // A sentinel that has not heard of the replicas could not fail over to them.
     require_soon("replicas", [&] { return first.online_replicas() == 2 ? "" : "not connected"; });
     while (sentinels_.size() < 3)
@@ -200,6 +200,24 @@ class SentinelFleet final : public Members {
     }
   }
 
+  /// Ends a replica for good, and starts another one at a new address. All sentinels must run.
+  void replace(Index replica) {
+    auto fresh = new_replica_of(master());
+    members_.at(replica) = std::move(fresh);
+    // A sentinel forgets a replica only when it is reset, and finds it again if the master still lists it.
+    require_soon("the new replica", [&] {
+      const auto all = redis().string("INFO", "replication").value_or("");
+      const auto is_listed = [&](Index each) {
+        return all.find("port=" + std::to_string(member(each).port()) + ',') != all.npos;
+      };
+      const auto present = replicas();
+      const bool has_two = all.find("connected_slaves:2") != all.npos;
+      return has_two && std::all_of(present.begin(), present.end(), is_listed) ? "" : "not listed";
+    });
+    for (auto& sentinel : sentinels_)
+      sentinel->redis().command("SENTINEL", "RESET", sentinel_master_name);
+  }
+
   /// When a sentinel that runs now names another master than the present one (+switch-master).
   [[nodiscard]] std::unique_ptr<Moment> next_switch() {
     auto clients = std::make_shared<std::vector<Redis>>();
@@ -232,6 +250,10 @@ class SentinelFleet final : public Members {
   }
 
  private:
+  [[nodiscard]] std::unique_ptr<Member> new_replica_of(const Member& master) {
+    return new_member({"--replicaof", master.host(), std::to_string(master.port())});
+  }
+
   [[nodiscard]] std::string unrest() override {
     std::optional<Index> named;
     for (auto& sentinel : sentinels_) {

@@ -73,6 +73,8 @@ class ClusterServers final : public ReplicatedServers<ClusterFleet> {
     const auto replica = replicas.front();
     if (kind == "migration") return migrate(occasion.name, occasion.dice);
     if (kind == "manual-failover") return hand_over(master, replica);
+    if (kind == "replacement")
+      return replacement(names_at(master), [=, this] { fleet_.replace(replica, master); });
     if (kind == "replica-stop" || kind == "replica-kill") return harm_replica(occasion, replica);
     return harm_master(occasion, master, names_at(master));
   }

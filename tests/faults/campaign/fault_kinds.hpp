@@ -44,6 +44,7 @@ inline constexpr std::array fault_kinds{
     FaultKind{"master-stop"},        // SIGSTOP, for less or more than it takes to be replaced
     FaultKind{"replica-kill"},       // SIGKILL, and a restart without its data
     FaultKind{"replica-stop"},       // SIGSTOP
+    FaultKind{"replacement"},        // a replica leaves for good, and one at a new address joins
     FaultKind{"sentinel-stop"},      // SIGSTOP of one
     FaultKind{"manual-failover"},    // SENTINEL FAILOVER, CLUSTER FAILOVER
     FaultKind{"migration"},          // of a slot of the cluster, key after key

@@ -51,6 +51,13 @@ class ReplicatedServers : public Server {
     };
     return harm;
   }
+  /// The replacement of a replica. Together with failovers, it replaces masters, too.
+  [[nodiscard]] Harm replacement(const std::string& names, std::function<void()> replace) {
+    Harm harm{the_servers, names, std::move(replace)};
+    harm.due += 1s;
+    harm.may_end = [this] { return is_well(); };
+    return harm;
+  }
 
   Fleet fleet_;
   Replication replication_{fleet_};
@@ -58,7 +65,7 @@ class ReplicatedServers : public Server {
  private:
   [[nodiscard]] static std::vector<std::string> with_common(std::vector<std::string> kinds) {
     kinds.insert(kinds.end(), {"master-kill", "master-stop", "replica-stop", "manual-failover",
-                               "client-kill", "script-flush"});
+                               "replacement", "client-kill", "script-flush"});
     return kinds;
   }
 

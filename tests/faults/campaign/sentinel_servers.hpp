@@ -29,6 +29,10 @@ class SentinelServers final : public ReplicatedServers<SentinelFleet> {
           "*", [this] { fleet_.fail_over(); },
           [this, index] { return !replication_.is_master(index); });
     }
+    if (kind == "replacement") {
+      const auto replica = dice.one_of(replication_.replicas_of(index));
+      return replacement("*", [this, replica] { fleet_.replace(replica); });
+    }
     auto harm = harm_master(occasion, index, "*");
     if (kind == "master-kill") {  // it knows nothing of its successor
       harm.repair = [this, index] {
