@@ -71,12 +71,16 @@ class ClusterServers final : public ReplicatedServers<ClusterFleet> {
     const auto replicas = replication_.replicas_of(master);
     if (replicas.empty() || !is_well()) return std::nullopt;
     const auto replica = replicas.front();
+    const bool needs_its_masters = kind == "migration" || kind == "replacement";
+    if (needs_its_masters && steady_clock::now() < calm_from_) return std::nullopt;
     if (kind == "migration") return migrate(occasion.name, occasion.dice);
     if (kind == "manual-failover") return hand_over(master, replica);
     if (kind == "replacement")
       return replacement(names_at(master), [=, this] { fleet_.replace(replica, master); });
     if (kind == "replica-stop" || kind == "replica-kill") return harm_replica(occasion, replica);
-    return harm_master(occasion, master, names_at(master));
+    auto harm = harm_master(occasion, master, names_at(master));
+    if (kind == "master-stop") calm_from_ = harm.due + 2 * ClusterFleet::node_timeout;
+    return harm;
   }
 
   [[nodiscard]] std::vector<Noticed> watch() override {
@@ -139,6 +143,7 @@ class ClusterServers final : public ReplicatedServers<ClusterFleet> {
 
   std::map<std::string, Index> owners_;  // by the name of the lock
   std::optional<Index> heir_;            // told to take over, while its master waits for it
+  Time calm_from_{};  // until then, a master that was stopped may still lose its place
 };
 
 }  // namespace redis_lock_test::campaign
