@@ -263,6 +263,30 @@ TEST_F(MovingSlot, HalfMovedDoesNotEndTheWaitForAScript) {
   for (auto* each : {&waits, &is_fenced, &reads, &writes}) EXPECT_TRUE(each->get());
 }
 
+/// The source lets no script write a key that is gone, even if that script has deleted it.
+TEST_F(MovingSlot, HalfMovedKeepsTheOnlyHolderOfASet) {
+  Semaphore permit{client, name, 2};
+  permit.lock();
+  begin();
+  EXPECT_NO_THROW(permit.extend());
+  EXPECT_EQ(redis_lock::holders(client, name, redis_lock::LockKind::permit).size(), 1U);
+}
+
+TEST_F(MovingSlot, HalfMovedKeepsAKeyForMinHold) {
+  const auto options = with(&Options::min_hold, milliseconds{60s}, leased_for(60s));
+  Lock lock{client, name, options};
+  Semaphore permit{client, name, 2, options};
+  lock.lock();
+  permit.lock();
+  auto& redis = fleet().member(source).redis();
+  redis.command("LPUSH", "semaphore-signal:{" + name + '}', "1");  // of the other permit
+  begin();
+  lock.unlock();
+  permit.unlock();
+  EXPECT_TRUE(lock.locked());
+  EXPECT_EQ(redis_lock::holders(client, name, redis_lock::LockKind::permit).size(), 1U);
+}
+
 TEST_F(MovingSlot, HalfMovedHasReplicasWhereTheLockIs) {
   begin();
   for (const auto expire : {milliseconds{30s}, redis_lock::no_expiry}) {

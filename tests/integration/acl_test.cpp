@@ -149,6 +149,9 @@ void use_shared_locks(const Client& client, const Options& options) {
   if (other.try_lock_shared()) other.unlock_shared();
   if (other.try_lock()) other.unlock();
   lock.reset();
+  redis_lock::ReadLock reading{client, "y", options};
+  const std::lock_guard guard{reading};
+  reading.extend();
 }
 
 TEST_F(Rights, OfSharedLocksAndSemaphoresAreAllNeeded) {
