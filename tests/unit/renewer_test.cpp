@@ -65,6 +65,21 @@ TEST(RenewalThread, MayDestroyTheLastClientWithALease) {
   EXPECT_EQ(stopped.wait_for(10s), std::future_status::ready) << "the thread waits for itself";
 }
 
+TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
+  const ImmediateRenewals renewals{
+      [](const auto& batch, Time) { batch.front()->latest_renewal = {Extension::gone}; }};
+  const auto earlier = begin_lease(1h);
+  earlier->expires_at = earlier->expires_at.load() - 1ms;
+  renewals.renewer->renew_now();
+  const auto later = begin_lease(1h);
+  renewals.renewer->watch(later);
+  renewals.renewer->watch(earlier);
+  renewals.renewer->start();
+  EXPECT_TRUE(eventually([&] { return earlier->is_lost(); }));
+  renewals.stop();
+  EXPECT_FALSE(later->is_lost());
+}
+
 TEST(HeldTime, IsNeverNegative) {
   Lease lease;
   const auto now = Time::clock::now();
