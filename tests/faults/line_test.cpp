@@ -155,6 +155,103 @@ TEST_F(LockInLine, WithoutExpiryHasNoneBehindAWait) {
   expect_owned(lock);
 }
 
+TEST_F(LockInLine, KeepsItsPlaceWhileItsProcessIsPaused) {
+  redis.command("SET", key, "other", "PX", 1000);
+  Child waiter{[&] {
+    const Client client{server.uri("command_timeout=1s")};
+    Lock{client, name}.lock();
+    return static_cast<int>(client.stats().reconnects);
+  }};
+  ASSERT_TRUE(eventually([&] { return redis.calls()["blpop"] > 0; }));
+  waiter.pause();
+  redis.command("SET", key, "other");
+  std::this_thread::sleep_for(2100ms);  // a look is due, and so is its answer
+  const auto scripts = redis.calls()["evalsha"];
+  waiter.resume();
+  EXPECT_TRUE(eventually([&] { return redis.calls()["evalsha"] > scripts || !waiter.running(); }));
+  Lock{server.uri(), name}.reset();
+  EXPECT_EQ(waiter.exit_code(), 0) << "its wait has failed";
+}
+
+TEST_F(LockInLine, OnTheSystemClockEndsLikeAnyOther) {
+  const auto in = [](milliseconds time) { return std::chrono::system_clock::now() + time; };
+  servers.block();
+  Lock lock{server.uri(), name};
+  EXPECT_FALSE(lock.try_lock_until(in(50ms)));
+  server.kill();
+  EXPECT_THROW((void)lock.try_lock_until(in(50ms)), Error) << "it is not known to be busy";
+}
+
+TEST_F(LockInLine, IsExtendedByExpiresAtOnlyAtFirst) {
+  servers.block();
+  Lock lock{server.uri(), name, with(&Options::max_hold, 1001ms, renewed_for(60s))};
+  auto waiter = std::async(std::launch::async, [&] { lock.lock(); });
+  EXPECT_TRUE(servers.are_waiting(1));
+  servers.unblock();
+  waiter.get();
+  lock.extend();
+  std::this_thread::sleep_for(1001ms);  // then nothing renews it any more
+  lock.extend(20s);
+  const auto end = lock.expires_at();
+  EXPECT_LE(end, steady_clock::now() + 20s);
+}
+
+TEST_F(LockInLine, LearnsOfMinHoldOverABorrowedContext) {
+  const auto context = connect_hiredis(server.endpoint());
+  Lock holder{context.get(), name, with(&Options::min_hold, 300s, leased_for(600s))};
+  holder.lock();
+  auto waiter = std::async(std::launch::async, [this] {
+    return Redis{server.endpoint()}.command("BLPOP", servers.signal(), 20).is_nil();
+  });
+  ASSERT_TRUE(servers.are_waiting(1));
+  holder.unlock();
+  EXPECT_FALSE(waiter.get()) << "no thread wakes it later";
+}
+
+TEST_F(LockInLine, IsNotOvertakenBehindAMinHoldThatIsOver) {
+  auto options = with(&Options::min_hold, 1ms, leased_for(600s));
+  options.deferred_unlock = true;
+  Lock lock{server.uri(), name, options};
+  for (int i = 0; i < 10; ++i) {
+    ASSERT_TRUE(lock.try_lock()) << "it follows its own release";
+    std::this_thread::sleep_for(2ms);
+    redis.command("SCRIPT", "FLUSH");
+    lock.unlock();
+  }
+}
+
+TEST(PermitInLine, GivesWayIfItsClientHadToWait) {
+  RoleServers servers{Role::permit, "name"};
+  User user{Role::permit, servers.clients(), "name", leased_for(600s)};
+  const auto waits_of_a_cycle = [&] {
+    servers.command("DEL", servers.signal());  // as a waiter does that is woken
+    const auto before = servers.redis().calls()["blpop"];
+    user.acquire();
+    EXPECT_FALSE(user.release());
+    return servers.redis().calls()["blpop"] - before;
+  };
+  EXPECT_EQ(waits_of_a_cycle(), 0);
+  servers.block();
+  EXPECT_FALSE(user.try_once());
+  servers.unblock();
+  EXPECT_EQ(waits_of_a_cycle(), 1) << "a waiter may have been woken for the permit that is free";
+  EXPECT_EQ(waits_of_a_cycle(), 0);
+}
+
+TEST(WaitingWriter, ThatIsStoppedGetsAShortLease) {
+  RoleServers servers{Role::writer, "name"};
+  SharedLock reading{servers.clients().front(), "name"};
+  reading.lock_shared();
+  const Child writer{[&] {
+    SharedLock{servers.clients().front(), "name", leased_for(600s)}.lock();
+    return 0;
+  }};
+  ASSERT_TRUE(servers.are_waiting(1));
+  writer.pause();
+  reading.unlock_shared();
+  EXPECT_LE(servers.redis().integer("PTTL", servers.key()), 4500);
+}
+
 TEST(WaitingWriter, ThatIsKilledKeepsNoReaderOut) {
   RoleServers servers{Role::writer, "name"};
   const Client client{servers.clients().front()};

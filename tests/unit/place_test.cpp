@@ -17,14 +17,17 @@ class KnownPlace final : public Place {
  public:
   [[nodiscard]] bool begin(std::string_view id, milliseconds left) noexcept override {
     begun.emplace_back(id, left);
-    return has_thread;
+    return is_taken = has_thread;
   }
-  Time end() noexcept override { return not_before; }
+  Time end() noexcept override {
+    is_taken = false;
+    return not_before;
+  }
   [[nodiscard]] Time good_until(Time) const noexcept override { return never; }
 
   std::vector<std::pair<std::string, milliseconds>> begun;
   Time not_before{};
-  bool has_thread = true;
+  bool has_thread = true, is_taken = false;
 };
 
 const Reply first_in_line = array({string("lock-signal:n"), string("1")});
@@ -55,6 +58,13 @@ TEST_F(InPlace, WaitsAsLongAsItsCallerMay) {
   EXPECT_EQ(wait(30s, start + 7s).time, 7s);
   place.has_thread = false;
   EXPECT_EQ(wait(30s).time, 3s) << "nothing looks after it";
+}
+
+TEST_F(InPlace, IsLeftBeforeItsIdIsReplaced) {
+  wait(30s);
+  EXPECT_TRUE(place.is_taken);
+  acquisition().failed();
+  EXPECT_FALSE(place.is_taken) << "another thread would read the id";
 }
 
 TEST_F(InPlace, CountsItsFirstLeaseFromWhenTheLockWasAnothers) {
