@@ -291,6 +291,19 @@ TEST(WaitingWriter, StaysAtItsGateBehindTheLine) {
   next.unlock();
 }
 
+TEST(TryBehindADeferredRelease, OfAReadingSucceedsForTheWriter) {
+  RoleServers servers{Role::writer};
+  SharedLock lock{servers.clients().front(), "name",
+                  with(&Options::deferred_unlock, true, leased_for(600s))};
+  for (int i = 0; i < 10; ++i) {
+    lock.lock_shared();
+    servers.command("SCRIPT", "FLUSH");
+    lock.unlock_shared();
+    ASSERT_TRUE(lock.try_lock());
+    lock.unlock();
+  }
+}
+
 TEST(TryBehindADeferredRelease, SucceedsAlthoughItsConnectionIsGone) {
   RoleServers servers{Role::lock};
   auto& redis = servers.redis();

@@ -71,6 +71,13 @@ class Readings : public std::enable_shared_from_this<Readings>, private Pinned {
     const auto found = look_up(thread);
     if (found != states_.end() && !found->state->current()) found->thread = 0;
   }
+  /// Returns a reading if the reply to its release may be still to come; otherwise null.
+  [[nodiscard]] State::LeasePtr releasing() {
+    for (std::size_t i = 0; auto* const state = at(i); ++i) {
+      if (auto lease = state->releasing()) return lease;
+    }
+    return nullptr;
+  }
   /// Ends all readings. Waits for replies to their releases until this time: a server that does not answer one answers none. A
   /// callback may add a state meanwhile, by unlock_shared(). Returns whether all can be destroyed: see LockState::is_unused().
   [[nodiscard]] bool close_all(Time until) noexcept {
@@ -145,6 +152,7 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
   state().check_waits_by([this](const char* operation) {
     if (owns_lock_shared()) detail::Readings::find(readings_)->refuse_holder(operation);
   });
+  state().follow([this] { return readings_.is_here() ? readings_->releasing() : nullptr; });
 }
 
 // A callback of the writer may ask for the readings, so it ends before they do. The readings end their own callbacks.
