@@ -28,7 +28,7 @@ namespace redis_lock {
 /// nodes have had a few milliseconds to do so. A call that waits for the lock also waits for the
 /// answer of the first node, where waiters queue. A node that does not answer slows nothing down.
 /// Grants of an attempt in vain go back at once. A node that was unreachable, slow or empty gets
-/// the key while the lock is held and renewed, or with extend().
+/// the key while the lock is held.
 ///
 /// **Lease.** The lease is certain for expire − 1 % − 2 ms, counted on the steady clock from before
 /// the request. That requires that the clocks of the nodes run at nearly the same rate. It does not
@@ -61,8 +61,7 @@ class REDIS_LOCK_CAPABILITY("mutex") QuorumLock : public BasicLock<detail::Major
   /// in all programs that use the name, because waiters queue at the first that answers. Throws
   /// std::invalid_argument, which names the mistake: fewer than three nodes; an even number; the
   /// same server twice; a node behind Sentinel or of a cluster; or options that a majority cannot
-  /// keep. These are an expire of no_expiry or under 10 ms, fencing, local_handoffs, replicas and
-  /// deferred_unlock.
+  /// keep. These are an expire of no_expiry or under 10 ms, fencing, replicas and deferred_unlock.
   QuorumLock(std::vector<Client> nodes, std::string name, Options options = {});
 
   /// Releases the lock like unlock(), if it is held. Waits until a running callback of this lock
@@ -73,7 +72,7 @@ class REDIS_LOCK_CAPABILITY("mutex") QuorumLock : public BasicLock<detail::Major
   /// why. A failing minority stops no operation, so only this function shows it. No I/O: it returns
   /// what the operations of all QuorumLocks over copies of these Clients have found in this
   /// process. A node counts as failing from its first failed request, such as a release, until the
-  /// same kind succeeds.
+  /// same kind succeeds; if the cause can pass by itself, until it answers an attempt to lock.
   [[nodiscard]] std::vector<NodeStatus> nodes() const;
 
  private:

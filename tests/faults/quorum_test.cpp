@@ -56,6 +56,58 @@ TEST_P(QuorumMinority, ThatFailsDisturbsNoHolder) {
   EXPECT_TRUE(nodes.lock_on_all(lock, key)) << "they have joined again";
 }
 
+/// How many nodes there are, and how many milliseconds the last one is away. The others are in between.
+struct QuorumRepair : QuorumFault, ::testing::WithParamInterface<std::tuple<std::size_t, int>> {
+  QuorumRepair() : QuorumFault(std::get<0>(GetParam())) {}
+};
+INSTANTIATE_TEST_SUITE_P(, QuorumRepair,
+                         ::testing::Combine(Values<std::size_t, std::size_t>(3, 5),
+                                            Values(0, 10, 100)));
+
+TEST_P(QuorumRepair, AndARenewalLetAnyMinorityFail) {
+  const auto size = nodes.size();
+  Proxies distant{nodes};
+  int place = 0;
+  distant.each([&](Proxy& proxy) {
+    proxy.delay_replies(
+        milliseconds{std::get<1>(GetParam()) * place++ / static_cast<int>(size - 1)});
+  });
+  QuorumLock lock{distant.clients(), name, leased_for(60s)};
+  lock.lock();
+  // Each minority in turn loses its data, the far one first. The last is killed.
+  for (std::size_t turn = 0; turn < 3; ++turn) {
+    for (std::size_t i = 0; i < size; ++i) {  // a node is extended once its grant is read
+      ASSERT_TRUE(eventually([&] {
+        lock.extend();
+        const auto calls = [&](const char* command) { return nodes.redis(i).calls_of(command); };
+        return calls("pexpire") > calls("lpush");  // a release has both
+      }));
+    }
+    lock.extend();
+    for (std::size_t i = 0; i < size / 2; ++i) {
+      auto& server = nodes.server(size - 1 - (turn * (size / 2) + i) % size);
+      turn < 2 ? server.restart() : server.kill();
+    }
+  }
+  lock.extend();
+  std::error_code error;
+  lock.unlock(error);
+  EXPECT_FALSE(error) << error.message();
+}
+
+TEST_F(QuorumFault, OfAFrozenNodeSlowsNoCall) {
+  nodes.server(2).pause();
+  QuorumLock lock{nodes.clients("connect_timeout=60s&command_timeout=60s"), name, leased_for(600s)};
+  EXPECT_TRUE(eventually([&] {
+    const Stopwatch watch;
+    const std::lock_guard guard{lock};
+    return watch.elapsed() < 20ms;  // so long, the first call waits for a connection
+  }));
+  const Stopwatch watch;
+  (void)lock.reset();
+  EXPECT_LT(watch.elapsed(), soon);
+}
+
 TEST_F(QuorumFault, IsNoneIfTheLockEndsRightBehindItsUnlock) {
   for (int i = 0; i < 50; ++i) {
     QuorumLock lock{clients, name, leased_for(60s)};

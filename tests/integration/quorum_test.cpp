@@ -70,6 +70,70 @@ TEST_F(QuorumLocking, ManyLocksShareConnectionsAndOneThread) {
       << "the test's own, and a few of each node";
 }
 
+TEST_F(QuorumLocking, HasNoOwnerWithoutAMajority) {
+  nodes.redis(0).command("SET", key, "one");
+  nodes.redis(1).command("SET", key, "two");
+  nodes.redis(2).command("SET", key, "three");
+  QuorumLock lock{clients, name};
+  EXPECT_EQ(lock.owner(), std::nullopt);
+  nodes.redis(0).command("SET", key, "two");
+  EXPECT_EQ(lock.owner(), "two");
+}
+
+TEST_F(QuorumLocking, PassesTheLockOnBetweenThreads) {
+  QuorumLock lock{clients, name, with(&Options::local_handoffs, 1U)};
+  lock.lock();
+  const auto id = lock.id();
+  std::thread next{[&] {
+    const std::lock_guard guard{lock};
+    EXPECT_EQ(lock.owner(), id);
+  }};
+  EXPECT_TRUE(eventually([] { return all_others_sleep(); })) << "it has queued";
+  lock.unlock();
+  next.join();
+  EXPECT_TRUE(eventually([&] { return nodes.values(key) == std::vector<std::string>(3); }));
+}
+
+/// Nothing signals the end of a lease. A waiter that misses it asks the other nodes after 3 s.
+using QuorumWaiter = QuorumLocking;
+
+TEST_F(QuorumWaiter, GetsTheLockWhenTheLeaseEnds) {
+  QuorumLock lock{clients, name};
+  EXPECT_TRUE(eventually([&] {
+    nodes.command("SET", key, "crashed", "PX", 200);
+    const Stopwatch watch;
+    const std::lock_guard guard{lock};
+    return watch.elapsed() < 900ms;
+  }));
+}
+
+TEST_F(QuorumWaiter, GetsTheLockWhenMinHoldEnds) {
+  QuorumLock holder{clients, name, with(&Options::min_hold, 300ms)}, waiter{clients, name};
+  EXPECT_TRUE(eventually([&] {
+    holder.lock();
+    const Stopwatch watch;
+    auto waited = std::async(std::launch::async, [&] {
+      const std::lock_guard guard{waiter};
+      return watch.elapsed();
+    });
+    EXPECT_TRUE(eventually([&] { return nodes.sum("blocked_clients") > 0; }));
+    const bool is_early = watch.elapsed() < 200ms;
+    holder.unlock();
+    return waited.get() < 900ms && is_early;
+  }));
+}
+
+TEST_F(QuorumWaiter, IsNotWokenByAStaleSignal) {
+  nodes.command("SET", key, "holder", "PX", 60'000);
+  QuorumLock lock{clients, name};
+  EXPECT_TRUE(eventually([&] {
+    nodes.command("LPUSH", "lock-signal:" + name, "1");
+    nodes.redis(0).reset_stats();
+    EXPECT_FALSE(lock.try_lock_for(100ms));
+    return nodes.redis(0).calls_of("blpop") == 1;
+  }));
+}
+
 using QuorumExtending = QuorumLocking;
 
 TEST_F(QuorumExtending, GivesANewLeaseOnEachNode) {

@@ -18,16 +18,14 @@ using redis_lock::detail::NodeLeases;
 using redis_lock::detail::NodeRequest;
 using redis_lock::detail::Time;
 
-/// A lock on three nodes, which the third one has refused.
-class LeasesOnNodes : public ::testing::Test {
+/// A lock for which three nodes were just asked.
+class ThreeNodes : public ::testing::Test {
  protected:
-  LeasesOnNodes() {
-    leases.acquire(ids, start, true);
+  using Kind = NodeRequest::Kind;
+
+  ThreeNodes() {
+    leases.acquire(ids, start);
     for (std::size_t i = 0; i < 3; ++i) asked.push_back(leases.next(i, start));
-    answer(2, asked[2], refusal, start + 1ms);
-    answer(0, asked[0], grant, start + 1ms);
-    answer(1, asked[1], grant, start + 1ms);
-    leases.join_until(Time::max());
   }
   void answer(std::size_t node, const NodeRequest& request, const NodeAnswer& said, Time now) {
     leases.answered(node, request, said, now);
@@ -40,6 +38,17 @@ class LeasesOnNodes : public ::testing::Test {
   const Time start{1s};
   std::vector<NodeRequest> asked;
   NodeLeases leases{3, 3s};
+};
+
+/// A lock that the third node has refused.
+class LeasesOnNodes : public ThreeNodes {
+ protected:
+  LeasesOnNodes() {
+    answer(2, asked[2], refusal, start + 1ms);
+    answer(0, asked[0], grant, start + 1ms);
+    answer(1, asked[1], grant, start + 1ms);
+    leases.renew_until(Time::max());
+  }
 };
 
 TEST_F(LeasesOnNodes, OfAMajorityHoldTheLockFromBeforeTheRequest) {
@@ -80,11 +89,120 @@ TEST_F(LeasesOnNodes, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
   EXPECT_EQ(leases.held_until(), start + 200ms + redis_lock::detail::validity(1s));
 }
 
+TEST_F(LeasesOnNodes, KeepNoNewKeyWhenTheLockIsLost) {
+  leases.extend(3s, start + 100ms);
+  const auto one = leases.next(0, start + 100ms);
+  answer(2, leases.next(2, start + 100ms), grant, start + 101ms);
+  answer(0, one, gone, start + 101ms);
+  ASSERT_EQ(leases.verdict(), Extension::gone);
+  EXPECT_EQ(leases.next(2, start + 101ms).kind, Kind::release);
+  EXPECT_EQ(leases.due(), Time::max());
+}
+
+TEST_F(LeasesOnNodes, AreNotShortenedForOneThatJoins) {
+  leases.extend(60s, start + 100ms);
+  for (std::size_t i = 0; i < 3; ++i)
+    answer(i, leases.next(i, start + 100ms), grant, start + 101ms);
+  const auto end = leases.held_until();
+  for (std::size_t i = 0; i < 2; ++i) {
+    ASSERT_LE(leases.due(i), start + 200ms);
+    answer(i, leases.next(i, start + 200ms), grant, start + 201ms);
+  }
+  EXPECT_TRUE(leases.counts(leases.nodes()[2]));
+  EXPECT_GE(leases.held_until(), end);
+}
+
+TEST_F(LeasesOnNodes, WithoutRenewalGiveTheRestToOneThatJoins) {
+  leases.renew_until(Time::min());
+  ASSERT_LE(leases.due(2), start + 1s);
+  const auto joins = leases.next(2, start + 1s);
+  EXPECT_EQ(joins.sent + joins.lease, leases.held_until());
+  answer(2, joins, grant, start + 1001ms);
+  EXPECT_EQ(leases.due(), Time::max()) << "the others are not extended";
+}
+
+TEST_F(LeasesOnNodes, AreNotShortenedByAnExtensionThatHasFailed) {
+  leases.extend(1s, start + 100ms);
+  leases.give_up_extension();
+  EXPECT_EQ(leases.due(0), Time::max());
+}
+
+TEST_F(LeasesOnNodes, AskOneThatKeepsRefusingWithEachRenewal) {
+  for (int i = 0; i < 20 && leases.due(2) != Time::max(); ++i) {
+    const auto now = leases.due(2);
+    leases.failed(2, leases.next(2, now), true, now);
+  }
+  EXPECT_LT(leases.nodes()[2].asked_at, start + 1s);
+  leases.extend(3s, start + 1s);
+  EXPECT_EQ(leases.due(2), start + 1s);
+}
+
+/// A caller that has asked three nodes for a lock which others want, too.
+class WaiterOnNodes : public ThreeNodes {
+ protected:
+  /// Has all nodes refuse. Returns the wait at the first.
+  [[nodiscard]] NodeRequest queue() {
+    for (std::size_t i = 3; i-- > 0;) answer(i, asked[i], refusal, start + 1ms);
+    return leases.next(0, start + 1ms);
+  }
+};
+
+TEST_F(WaiterOnNodes, KeepsItsPlaceWhileTheOthersRefuse) {
+  const auto wait = queue();
+  EXPECT_GT(wait.wait, 1h);
+  ASSERT_EQ(leases.due(1), start + 3001ms);
+  answer(1, leases.next(1, start + 3001ms), refusal, start + 3002ms);
+  EXPECT_EQ(leases.due(0), Time::max());
+  ASSERT_EQ(leases.due(1), start + 6001ms);
+  answer(1, leases.next(1, start + 6001ms), grant, start + 6002ms);
+  const auto leaves = leases.next(0, start + 6002ms);
+  EXPECT_EQ(leaves.kind, Kind::release) << "the holder's release has missed the first node";
+  EXPECT_EQ(leaves.id, wait.id);
+}
+
+TEST_F(WaiterOnNodes, LetsTheNodeEndItsWaitAtTheDeadline) {
+  leases.wait_until(start + 101ms, start);
+  const auto wait = queue();
+  EXPECT_EQ(wait.wait, 100ms);
+  leases.go_on(start + 101ms);
+  answer(0, wait, refusal, start + 103ms);
+  EXPECT_EQ(leases.phase(), NodeLeases::Phase::idle);
+  EXPECT_EQ(leases.due(), Time::max()) << "nothing is released, and no connection closed";
+}
+
+TEST_F(WaiterOnNodes, GivesWayWithoutANodeThatHangs) {
+  leases.silent(2);
+  answer(1, asked[1], grant, start + 1ms);
+  answer(0, asked[0], refusal, start + 1ms);
+  EXPECT_EQ(leases.next(1, start + 1ms).kind, Kind::release);
+}
+
+TEST_F(WaiterOnNodes, RenewsANodeWhoseExtensionItHasLeft) {
+  answer(0, queue(), grant, start + 1500ms);
+  ASSERT_EQ(leases.next(0, start + 1500ms).kind, Kind::extend);
+  for (std::size_t i = 1; i < 3; ++i)
+    answer(i, leases.next(i, start + 1500ms), grant, start + 1501ms);
+  leases.go_on(start + 1600ms);
+  ASSERT_EQ(leases.phase(), NodeLeases::Phase::held);
+  leases.extend(3s, start + 2s);
+  EXPECT_LE(leases.due(0), start + 2s);
+}
+
+TEST_F(WaiterOnNodes, CountsNoGrantThatIsNearlyOver) {
+  answer(0, queue(), grant, start + 2900ms);
+  const auto again = leases.next(0, start + 2900ms);
+  answer(1, leases.next(1, start + 2900ms), grant, start + 2901ms);
+  leases.go_on(start + 2950ms);
+  EXPECT_EQ(leases.phase(), NodeLeases::Phase::acquiring);
+  answer(0, again, grant, start + 2960ms);
+  EXPECT_GT(leases.held_until(), start + 5s);
+}
+
 TEST(LeasesOnNodesThatConnect, AreAwaitedIfTheyComeRightBehindTheMajority) {
   const IdSource ids;
   const Time start{1s};
   NodeLeases leases{3, 3s};
-  leases.acquire(ids, start, true);
+  leases.acquire(ids, start);
   leases.set_link(2, redis_lock::detail::NodeLease::Link::coming, {});
   const auto answer = [&](std::size_t node, const NodeRequest& request, Time now) {
     leases.answered(node, request, {Extension::extended}, now);
@@ -103,8 +221,8 @@ TEST(LeasesOnNodesThatConnect, AreAwaitedIfTheyComeRightBehindTheMajority) {
   EXPECT_TRUE(leases.counts(leases.nodes()[2]));
 }
 
-/// Seeds of the simulation: few as a rule, which find two holders if ids are used again, and a lost lock that comes back if a
-/// key counts at once. REDIS_LOCK_SEEDS sets how many, REDIS_LOCK_FIRST_SEED where they begin.
+/// Seeds of the simulation: few as a rule, which fail if any part of the rule, or of the order of waiters, is taken out.
+/// REDIS_LOCK_SEEDS sets how many, REDIS_LOCK_FIRST_SEED where they begin.
 class SimulatedQuorum : public ::testing::TestWithParam<Regime> {
  protected:
   [[nodiscard]] static std::uint64_t setting(const char* name, std::uint64_t usual) {
@@ -122,8 +240,8 @@ INSTANTIATE_TEST_SUITE_P(, SimulatedQuorum,
                          name_of_regime);
 
 TEST_P(SimulatedQuorum, KeepsItsPromises) {
-  const auto first = setting("REDIS_LOCK_FIRST_SEED", 97);
-  for (auto seed = first; seed < first + setting("REDIS_LOCK_SEEDS", 13); ++seed) {
+  const auto first = setting("REDIS_LOCK_FIRST_SEED", 22);
+  for (auto seed = first; seed < first + setting("REDIS_LOCK_SEEDS", 7); ++seed) {
     QuorumSimulation simulation{seed, GetParam()};
     try {
       simulation.run(40s);

@@ -50,7 +50,7 @@ class QuorumSimulation {
     lease_ = one_of<milliseconds>(
         {milliseconds{600}, milliseconds{1500}, milliseconds{3000}, milliseconds{10'000}});
     const auto many = static_cast<std::size_t>(any(2, 4));
-    for (std::size_t p = 0; p < many; ++p) add_process(p, many);
+    for (std::size_t p = 0; p < many; ++p) add_process(p);
   }
 
   /// Throws Failed if the judge finds a fault.
@@ -78,6 +78,7 @@ class QuorumSimulation {
       if (regime_ != Regime::minority && !process.polls && process.turns == process.turns_when_calm)
         fail("a process starves");
     }
+    if (regime_ == Regime::fair && figures().longest_wait > 5) fail("a process waits for too long");
   }
 
   [[nodiscard]] Figures figures() const {
@@ -107,6 +108,9 @@ class QuorumSimulation {
   using Kind = Request::Kind;
   using Phase = Leases::Phase;
   static constexpr auto never = redis_lock::detail::never;
+  /// Each time, the waiter doubles how long it stays for its turn, up to a second.
+  static constexpr unsigned most_passes = 6;
+  static constexpr milliseconds between_looks{3000};
   static constexpr milliseconds calm{18'000};  // longer than the longest lease and a few turns
 
   /// A request on its way.
@@ -117,11 +121,15 @@ class QuorumSimulation {
   };
   struct Node {
     std::string key;
-    Time end{}, signal_until{};
+    Time granted_at{}, end{}, signal_until{};
     std::deque<Sent> line;     // blocked by BLPOP
     std::deque<Sent> backlog;  // came while it was frozen
     bool is_frozen = false, is_up = true;
     double rate = 1;  // of its clock
+  };
+  /// A key as a request has found and left it.
+  struct Found {
+    Time granted_at{}, at{}, end{};
   };
   struct Connection {
     Duration way{};
@@ -129,6 +137,9 @@ class QuorumSimulation {
     bool is_open = false;
     Time arrives{}, returns{};  // the latest message of each direction: none overtakes another
     std::deque<Request> unanswered;
+    // For the judge:
+    Found key{};  // by the latest request whose answer was read
+    bool counts = false;
   };
   struct Process {
     Leases leases;
@@ -139,6 +150,8 @@ class QuorumSimulation {
     Time broken_at = never;  // when another one has replaced it
     Time cut_off_until{}, woken = never;
     unsigned turns = 0, losses = 0, turns_when_calm = 0;
+    std::vector<unsigned>
+        passed_by{};  // how often each process has had the lock while this one was in line
     Duration longest{};
   };
   struct Event {
@@ -151,7 +164,8 @@ class QuorumSimulation {
   };
 
   [[nodiscard]] std::int64_t any(std::int64_t from, std::int64_t to) {
-    return std::uniform_int_distribution<std::int64_t>{from, to}(random_);
+    // The distributions of the standard differ between its libraries.
+    return from + static_cast<std::int64_t>(random_() % static_cast<std::uint64_t>(to - from + 1));
   }
   [[nodiscard]] std::size_t any_of(std::size_t count) {
     return static_cast<std::size_t>(any(0, static_cast<std::int64_t>(count) - 1));
@@ -181,7 +195,7 @@ class QuorumSimulation {
     return regime_ == Regime::wild || regime_ == Regime::amnesia;
   }
 
-  void add_process(std::size_t number, std::size_t many) {
+  void add_process(std::size_t number) {
     Process process{Leases{nodes_.size(), lease_}, {}, {}, {}};
     const bool may_be_far = lease_ > milliseconds{1000};
     const Duration most = milliseconds{may_be_far ? 50 : 10};
@@ -193,13 +207,12 @@ class QuorumSimulation {
       slowest_ = std::max(slowest_, to.way);
       process.to.push_back(std::move(to));
     }
-    // The end of a BLPOP, after 1 to 3 s, loses the place in the line: so the turns of all are shorter than that.
-    process.work = one_of<Duration>({milliseconds{0}, milliseconds{5}, milliseconds{100},
-                                     milliseconds{many == 2 ? 1000 : 200}});
+    process.work =
+        one_of<Duration>({milliseconds{0}, milliseconds{5}, milliseconds{100}, milliseconds{1000}});
     process.rest =
         one_of<Duration>({milliseconds{0}, milliseconds{0}, milliseconds{5}, milliseconds{300}});
-    process.polls =
-        has_any_fault() && number > 0 && chance(20);  // calls try_lock() again and again
+    // Calls try_lock(), or waits for a moment, again and again.
+    process.polls = has_any_fault() && number > 0 && chance(20);
     // It does not give way: one that always holds the lock would starve the others.
     if (process.polls) {
       process.work = std::min<Duration>(process.work, milliseconds{100});
@@ -264,21 +277,27 @@ class QuorumSimulation {
     to.arrives = std::max(to.arrives + microseconds{1}, now_ + to.way + between({}, to.way / 10));
     const Sent sent{request, p, to.number};
     events_.push({to.arrives, count_++, [=, this] { arrive(i, sent); }});
-    const auto is_owed = [=, this] {
-      const auto& here = processes_[p].to[i];
-      return here.number == sent.connection &&
-             std::any_of(here.unanswered.begin(), here.unanswered.end(), [&](const Request& each) {
-               return each.id == sent.request.id && each.kind == sent.request.kind;
-             });
-    };
-    in(request.wait + 8 * to.way + milliseconds{20}, [=, this] {
-      if (!is_owed()) return;
-      processes_[p].leases.silent(i);
-      go_on(p);
+    const auto wait = std::min<Duration>(request.wait, between_looks);
+    in(wait + 8 * to.way + milliseconds{20}, [=, this] { mind_time(i, sent); });
+    in(wait + milliseconds{2000}, [=, this] {
+      if (is_owed(i, sent) && nodes_[i].is_frozen) cut(p, i);
     });
-    in(request.wait + milliseconds{2000}, [=, this] {
-      if (is_owed() && nodes_[i].is_frozen) cut(p, i);
-    });
+  }
+  [[nodiscard]] bool is_owed(std::size_t i, const Sent& sent) const {
+    const auto& to = processes_[sent.process].to[i];
+    return to.number == sent.connection &&
+           std::any_of(to.unanswered.begin(), to.unanswered.end(), [&](const Request& each) {
+             return each.id == sent.request.id && each.kind == sent.request.kind;
+           });
+  }
+  /// Tells the process that an answer is late. A long wait goes on while the node answers the Lookout.
+  void mind_time(std::size_t i, const Sent& sent) {
+    if (!is_owed(i, sent)) return;
+    const auto end = sent.request.sent + sent.request.wait;
+    if (now_ < end && !nodes_[i].is_frozen)
+      return in(between_looks, [=, this] { mind_time(i, sent); });
+    processes_[sent.process].leases.silent(i);
+    go_on(sent.process);
   }
 
   // The nodes:
@@ -312,10 +331,11 @@ class QuorumSimulation {
         if (!node.key.empty()) node.signal_until = {};  // of an earlier release
         if (now_ >= node.signal_until) {
           node.line.push_back(sent);
+          look_out(i, sent);
           return in(request.wait, [=, this] { end_wait(i, sent); });
         }
         node.signal_until = {};
-        return take(i, sent, true);
+        [[fallthrough]];
       case Kind::take: return take(i, sent);
       case Kind::extend:
         if (is_theirs) node.end = now_ + lease_at(node, request);
@@ -340,7 +360,18 @@ class QuorumSimulation {
     }
     const auto first = node.line.front();
     node.line.pop_front();
-    take(i, first, true);
+    take(i, first);
+  }
+  /// What the Lookout of a waiter does: it wakes the first in line when a lease has ended.
+  void look_out(std::size_t i, const Sent& sent) {
+    const auto left = std::clamp<Duration>(nodes_[i].end - now_, {}, between_looks);
+    in(left + 4 * processes_[sent.process].to[i].way + milliseconds{5}, [=, this] {
+      auto& node = nodes_[i];
+      if (!is_owed(i, sent) || node.line.empty()) return;
+      if (now_ >= node.end) node.key.clear();
+      if (node.key.empty() && !node.is_frozen) wake(i);
+      look_out(i, sent);
+    });
   }
   void end_wait(std::size_t i, const Sent& sent) {
     auto& node = nodes_[i];
@@ -353,17 +384,18 @@ class QuorumSimulation {
     if (now_ >= node.end) node.key.clear();
     take(i, sent);
   }
-  void take(std::size_t i, const Sent& sent, bool had_signal = false) {
+  void take(std::size_t i, const Sent& sent) {
     auto& node = nodes_[i];
     const bool is_free = node.key.empty();
     if (is_free) {
       node.key = sent.request.id;
+      node.granted_at = now_;
       node.end = now_ + lease_at(node, sent.request);
       tell(": ", i, " grants ", node.key, " to ", sent.process);
     }
-    answer(i, sent, is_free, had_signal);
+    answer(i, sent, is_free);
   }
-  void answer(std::size_t i, const Sent& sent, bool is_theirs, bool had_signal = false) {
+  void answer(std::size_t i, const Sent& sent, bool is_theirs) {
     auto& to = processes_[sent.process].to[i];
     if (to.number != sent.connection) return;
     to.returns = std::max(to.returns + microseconds{1}, now_ + to.way + between({}, to.way / 10));
@@ -373,7 +405,8 @@ class QuorumSimulation {
                       : node.key.empty() ? Extension::gone
                                          : Extension::not_ours;
     const bool tells_holder = !is_theirs && sent.request.asks_holder;
-    const Answer answer{said, tells_holder ? node.key : std::string{}, left, had_signal};
+    const Answer answer{said, tells_holder ? node.key : std::string{}, left};
+    const Found found{node.granted_at, now_, node.end};
     events_.push({to.returns, count_++, [=, this] {
                     auto& process = processes_[sent.process];
                     auto& here = process.to[i];
@@ -384,6 +417,7 @@ class QuorumSimulation {
                         });
                     if (mine != here.unanswered.end()) here.unanswered.erase(mine);
                     process.leases.answered(i, sent.request, answer, now_);
+                    if (is_theirs) judge_key(i, sent, found);
                     go_on(sent.process);
                   }});
   }
@@ -443,8 +477,11 @@ class QuorumSimulation {
     call_again(p);
   }
   void call_again(std::size_t p) {
-    processes_[p].pauses = false;
-    processes_[p].leases.acquire(ids_, now_, !processes_[p].polls);
+    auto& process = processes_[p];
+    process.pauses = false;
+    if (process.polls)
+      process.leases.wait_until(now_ + (chance(50) ? milliseconds{0} : milliseconds{30}), now_);
+    process.leases.acquire(ids_, now_);
     go_on(p);
   }
   void finish(std::size_t p) {
@@ -470,10 +507,46 @@ class QuorumSimulation {
                   : 0U;
     return keys >= process.leases.majority();
   }
+  /// Checks what the process makes of a request that has made or found its key.
+  void judge_key(std::size_t i, const Sent& sent, const Found& found) {
+    auto& process = processes_[sent.process];
+    const auto& node = process.leases.nodes()[i];
+    if (!node.has_key || node.id != sent.request.id || sent.request.kind == Kind::release) return;
+    if (node.certain_until > found.end) fail("a lease is relied on after its end");
+    process.to[i].key = found;
+  }
+  /// Checks that a key counts only when a majority was found unbroken after its grant.
+  void judge_joins(Process& process) const {
+    const auto& leases = process.leases;
+    const auto may_count = [&](const Connection& to) {
+      const auto confirms = [&](const Connection& other) {
+        return other.counts && other.key.at >= to.key.granted_at;
+      };
+      const auto count = std::count_if(process.to.begin(), process.to.end(), confirms);
+      return static_cast<std::size_t>(count) > nodes_.size() / 2;
+    };
+    for (std::size_t pass = 0; pass <= nodes_.size(); ++pass) {  // one may confirm the next
+      for (std::size_t i = 0; i < nodes_.size(); ++i) {
+        auto& to = process.to[i];
+        const bool counts = leases.counts(leases.nodes()[i]);
+        to.counts = counts && (to.counts || may_count(to));
+        if (counts && !to.counts && pass == nodes_.size()) fail("a key counts too early");
+      }
+    }
+  }
+  /// Checks that a process does not pass one that stands in the arbiter's line again and again.
+  void judge_order(std::size_t p) {
+    for (auto& other : processes_) other.passed_by.resize(processes_.size());
+    std::fill(processes_[p].passed_by.begin(), processes_[p].passed_by.end(), 0U);
+    for (const auto& waiter : nodes_[0].line) {
+      if (++processes_[waiter.process].passed_by[p] > most_passes) fail("a waiter is passed over");
+    }
+  }
   void judge(std::size_t p) {
     auto& process = processes_[p];
     if (process.leases.phase() != Phase::held) return;
     if (std::exchange(process.wants, false)) begin_to_hold(p);
+    judge_joins(process);
     if (process.broken_at != never && process.leases.held_until() > process.broken_at + lease_)
       fail("a lock that another process has held in between seems never lost");
     const auto verdict = process.leases.verdict();
@@ -489,8 +562,16 @@ class QuorumSimulation {
     auto& process = processes_[p];
     tell(": ", p, " holds it");
     process.held_since = process.renewed_at = now_;
-    process.leases.join_until(never);
+    process.leases.renew_until(never);
     ++process.turns;
+    for (std::size_t i = 0; i < nodes_.size(); ++i)
+      process.to[i].counts = process.leases.nodes()[i].has_key;
+    if (regime_ == Regime::fair) judge_order(p);
+    const auto& all = process.leases.nodes();
+    const auto gives_no_more = [](const auto& node) { return node.late_grants > 1; };
+    if (process.leases.held_until() - now_ < lease_ / 3 &&
+        std::none_of(all.begin(), all.end(), gives_no_more))
+      fail("little is left of a new lease");
     for (std::size_t q = 0; q < processes_.size(); ++q) {
       auto& other = processes_[q];
       if (q == p || !holds(other)) continue;
@@ -583,7 +664,7 @@ class QuorumSimulation {
     if (processes_[0].held_since == Time{}) return in(lease_, [this] { harm_a_minority(); });
     std::vector<std::size_t> all(nodes_.size());
     for (std::size_t i = 0; i < all.size(); ++i) all[i] = i;
-    std::shuffle(all.begin(), all.end(), random_);
+    for (auto i = all.size(); i > 1; --i) std::swap(all[i - 1], all[any_of(i)]);
     all.resize(1 + any_of(nodes_.size() / 2));
     Duration longest{};
     for (const auto i : all) longest = std::max(longest, harm(i, true));

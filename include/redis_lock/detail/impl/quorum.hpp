@@ -52,7 +52,6 @@ namespace detail {
           "expire must be at least 10 ms on several nodes");
   require(!options.fencing,
           "fencing is not possible on several nodes: no counter is common to them");
-  require(options.local_handoffs == 0, "local_handoffs are not possible on several nodes");
   require(options.replicas.min_acks == 0,
           "replicas are not possible on several nodes, which must have none");
   require(!options.deferred_unlock,

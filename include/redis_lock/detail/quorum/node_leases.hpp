@@ -5,9 +5,9 @@
 
 #include <algorithm>
 #include <array>
+#include <chrono>
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -17,19 +17,15 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/random.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
+#include <redis_lock/detail/protocol/acquisition.hpp>
 #include <redis_lock/detail/protocol/protocol.hpp>
 
 namespace redis_lock::detail {
 
 /// What one node is asked for a lock.
 struct NodeRequest {
-  enum class Kind : unsigned char {
-    none,
-    take,    // SET NX PX
-    queue,   // likewise, behind a BLPOP
-    extend,  // also finds out whether the key is still there
-    release
-  };
+  /// take: SET NX PX. queue: the same behind a BLPOP. extend: also finds out whether the key is still there.
+  enum class Kind : unsigned char { none, take, queue, extend, release };
   Kind kind = Kind::none;
   std::string id{};
   Time sent{};
@@ -41,23 +37,16 @@ struct NodeRequest {
 struct NodeAnswer {
   /// Of a `take`: extended if the node has granted it, and otherwise not_ours.
   Extension said = Extension::gone;
-  std::string
-      holder{};  // the id that has refused a `take`; empty: it is gone by now, or was not asked for
-  milliseconds left{};      // of its lease
-  bool had_signal = false;  // the BLPOP has ended by a release
+  std::string holder{};  // that has refused a `take`; empty: it is gone, or was not asked for
+  milliseconds left{};   // of its lease
 };
 
 /// What is known of the lock on one node.
 struct NodeLease {
   using Kind = NodeRequest::Kind;
-  /// Whether the node can be asked, as far as is known.
-  enum class Link : unsigned char {
-    open,    // as far as is known
-    coming,  // a connection will be there soon
-    faint,   // likewise, but that may take long: it is waited for only if there
-             // is no majority without it
-    away
-  };
+  /// Whether the node can be asked, as far as is known. coming: a connection will be there soon. faint: that may take long, so it
+  /// is waited for only if there is no majority without it.
+  enum class Link : unsigned char { open, coming, faint, away };
 
   Time::duration usual{};  // how long its answers take, at least
   Time asked_at = Time::min();
@@ -79,11 +68,8 @@ struct NodeLease {
   std::optional<Extension> said{};  // the latest answer; nothing if there was an error
   Link link = Link::open;
   Kind asked = Kind::none;  // what it has not answered yet
-  bool has_come =
-      false;  // over a connection that was being opened: `usual` is not about answers yet
-  bool is_silent =
-      false;  // that answer is late: it counts when it comes, but others do not wait for it
-  bool said_to_take = false;  // the latest answer was one to a `take`
+  bool has_come = false;    // its connection is new: `usual` is not about answers yet
+  bool is_silent = false;   // the answer is late: it counts when it comes, but holds up nothing
   bool has_key = false;
   bool was_taken = false;  // by another id, since it had the key
   bool is_released = false, may_be_released = false;
@@ -123,34 +109,36 @@ class NodeLeases {
 
   // What happens. Call go_on() afterwards.
 
-  /// Begins to acquire it. `waits`: not for one try. `released`: an id of this lock object whose release may still be under way.
-  void acquire(const IdSource& ids, Time now, bool waits, const std::string& released = {}) {
+  /// Begins to acquire it. `released`: an id of this lock object whose release may still be under way.
+  void acquire(const IdSource& ids, Time now, std::string_view released = {}) {
     ids_ = &ids;
-    waits_ = waits;
     is_contended_ = was_heard_ = false;
     twin_ = nobody;
-    released_ = released;
+    released_ = owner_of(released);
     patience_ = first_patience;
+    awaited_.clear();
     vote(now);
   }
-  /// The caller waits no longer. What was asked may still be answered, unless that is a wait, too.
-  void hurry(Time now) {
-    waits_ = false;
-    if (place_ != nobody || stays_) give_up(now);
+  /// Sets until when the caller waits; by default for ever. From then on, it is one try: what was asked may still be answered.
+  void wait_until(Time deadline, Time now) {
+    if (now < std::max(deadline, deadline_)) deadline_ = std::max(deadline, now);
   }
   /// Gives up what is being acquired.
-  void give_up(Time now) {
-    vote(now);
-    phase_ = Phase::idle;
-  }
-  /// Sets the lease once on each node. `joins_until`: until when nodes without the key are asked for it, and the lease is renewed
-  /// for that.
+  void give_up() { end(Phase::idle); }
+  /// Sets the lease once on each node.
   void extend(milliseconds lease, Time now) {
     extension_ = lease;
     asked_since_ = now;
+    ends_at_ = after(now, lease);
     for (auto& node : nodes_) node.retry_at = std::min(node.retry_at, now);
   }
-  void join_until(Time time) { joins_until_ = time; }
+  /// Asks no more nodes for that: the caller was told that it has failed.
+  void give_up_extension() {
+    asked_since_ = Time::min();
+    ends_at_ = held_until();
+  }
+  /// Sets until when the lock is renewed. Only so long, the others are extended for a node that joins.
+  void renew_until(Time time) { renews_until_ = time; }
   void release(Time now) {
     phase_ = Phase::released;
     asked_since_ = now;
@@ -177,7 +165,6 @@ class NodeLeases {
     if (request.id != node.id || request.kind != node.asked) return;  // it was given back
     node.asked = Kind::none;
     node.said = answer.said;
-    node.said_to_take = request.kind == Kind::take || request.kind == Kind::queue;
     node.is_released = request.kind == Kind::release;
     if (!is_lost(answer.said) || (node.is_released && node.may_be_released)) {
       if (!std::exchange(node.has_key, true)) node.since = now;
@@ -190,18 +177,13 @@ class NodeLeases {
       }
       node.holder.clear();
       node.pause = {};
-      // A holder that has released one node releases all. One that has lost it holds the others.
-      if (i == place_ && !answer.had_signal) {
-        known_holder_ = awaited_;
-      } else if (i == place_ && known_holder_ == awaited_) {
-        known_holder_.clear();
-      }
     } else {
       is_contended_ = is_contended_ || phase_ == Phase::acquiring;
       if (owner_of(answer.holder) == owner_of(id_) && !node.is_in_doubt) twin_ = i;
       const bool had_key = std::exchange(node.has_key, false);
       if (had_key) node.was_taken = answer.said == Extension::not_ours;
-      const bool is_news = had_key || answer.holder.empty();
+      const bool is_news = had_key || answer.holder.empty() ||
+                           (phase_ == Phase::held && answer.holder != node.holder);
       node.holder = answer.holder;
       node.free_at = after(now, answer.left);
       node.pause = is_news ? milliseconds{} : next_pause(node);
@@ -219,24 +201,27 @@ class NodeLeases {
       node.refuses_waits = refuses;
       ++fruitless_;
     }
-    if (request.kind == Kind::extend && !refuses)
-      node.shortest_in_doubt = std::min(node.shortest_in_doubt, request.lease);
-    if (request.kind == Kind::release && !refuses) node.may_be_released = true;
     if (refuses) node.asked = Kind::none;
-    node.is_in_doubt = node.is_in_doubt || node.may_grant();
-    if (node.may_grant()) give_back(node);
-    node.asked = Kind::none;
+    leave_in_doubt(node);
     node.said.reset();
     // A new connection may do better, once.
     if (phase_ == Phase::acquiring && (refuses || node.pause > milliseconds{}))
       node.link = Link::away;
     node.pause = next_pause(node);
-    node.retry_at = now + node.pause;
+    // One that keeps refusing is asked with each renewal: there may be thousands of locks.
+    const bool rests = phase_ == Phase::held && refuses && node.pause == longest_pause;
+    node.retry_at = rests ? ends_at_ : now + node.pause;
   }
 
   /// Draws conclusions from what has happened by now.
   void go_on(Time now) {
     if (phase_ == Phase::acquiring) decide(now);
+    if (phase_ != Phase::held || now < held_until()) return;
+    // It is lost. Keys that it got from now on would only be in the way of the next holder.
+    ends_at_ = Time::min();
+    for (auto& node : nodes_) {
+      if (!counts(node)) give_back(node);
+    }
   }
 
   // What to do next.
@@ -248,7 +233,10 @@ class NodeLeases {
     if (node.asked != Kind::none) return never;
     switch (phase_) {
       case Phase::acquiring:
-        if ((place_ != nobody && place_ != i) || node.link == Link::away) return never;
+        if (node.link == Link::away) return never;
+        // The release may not reach the node where it waits. Then another one grants the lock.
+        if (place_ != nobody && place_ != i)
+          return std::max(node.asked_at, voted_at_) + waits::longest;
         if (node.has_key) return node.confirmed + lease_ / 3;
         return node.holder.empty() || node.is_due ? node.retry_at : never;
       case Phase::held: return due_while_held(node);
@@ -269,26 +257,25 @@ class NodeLeases {
       node.asked = Kind::release;
       return {Kind::release, node.id, now, node.asked_lease};
     }
-    const bool is_extension = node.confirmed < asked_since_ && phase_ == Phase::held;
-    node.asked_lease = is_extension ? extension_ : lease_;
+    const bool is_held = phase_ == Phase::held;
+    node.asked_lease = is_held ? lease_while_held(node, now) : lease_;
+    milliseconds wait{};
     if (node.has_key) {
       node.asked = Kind::extend;
       node.certain_until = std::min(node.certain_until, after(now, validity(node.asked_lease)));
     } else {
-      node.asked = phase_ == Phase::acquiring && (i == place_ || stays_) && !node.refuses_waits
-                       ? Kind::queue
-                       : Kind::take;
-      node.id = new_id(node);
+      if (!is_held && (i == place_ || stays_) && !node.refuses_waits)
+        wait = std::min(wait_, left_until(deadline_, now));
+      node.asked = wait > wait.zero() ? Kind::queue : Kind::take;
+      node.shortest_in_doubt = milliseconds::max();
+      // The first SET on a node has the id of the acquisition.
+      node.id = owner_of(node.id) == owner_of(id_) ? numbered(id_, ++takes_) : id_;
     }
-    return {node.asked,
-            node.id,
-            now,
-            node.asked_lease,
-            node.asked == Kind::queue ? wait() : milliseconds{},
-            is_contended_ || phase_ == Phase::held};
+    const bool asks_holder = is_contended_ || is_held || !yielded_to.empty();
+    return {node.asked, node.id, now, node.asked_lease, wait, asks_holder};
   }
   [[nodiscard]] Time look_at() const noexcept { return look_at_; }
-  /// Returns the node in whose line it waits, and asks no other; nobody: in none.
+  /// Returns the node in whose line it waits; nobody: in none. Something must wake it there when a lease ends: see Lookout.
   [[nodiscard]] std::size_t place() const noexcept { return place_; }
 
   // What is known.
@@ -312,12 +299,10 @@ class NodeLeases {
     constexpr std::array<std::string_view, 4> words{"has it", "has another holder",
                                                     "has it without expiry", "has no such key"};
     const auto said = nodes_[i].said;
-    if (said == Extension::extended && nodes_[i].said_to_take) return "granted it";
+    if (said == Extension::extended && phase_ == Phase::stuck) return "granted it";
     return said ? words[static_cast<std::size_t>(*said)] : std::string_view{};
   }
-  [[nodiscard]] Time held_until() const {
-    return latest_of_majority([](const NodeLease& node) { return node.certain_until; });
-  }
+  [[nodiscard]] Time held_until() const { return latest_of_majority(&NodeLease::certain_until); }
   [[nodiscard]] bool counts(const NodeLease& node) const noexcept {
     return node.has_key && node.since <= unbroken_until_;
   }
@@ -365,24 +350,28 @@ class NodeLeases {
           node.asked != Kind::none || (node.link != Link::away && node.pause <= shortest_pause);
       return counts(node) && (node.confirmed >= asked_since_ || is_asked);
     };
-    return static_cast<std::size_t>(std::count_if(nodes_.begin(), nodes_.end(), may_answer)) <
-           majority();
+    return count(may_answer) < majority();
   }
 
   /// Returns what the ids of one acquisition have in common.
   [[nodiscard]] static std::string_view owner_of(std::string_view id) {
     return id.substr(0, id.size() - (id.size() < 32 ? 0 : digits));
   }
-  /// Returns the id that nodes have which were asked once.
-  [[nodiscard]] static std::string first_id(std::string_view id) {
-    return std::string(owner_of(id)).append(digits, '0');
+  /// Returns the id of this SET of an acquisition. Nodes that were asked once have the number 0.
+  [[nodiscard]] static std::string numbered(std::string id, std::uint32_t number) {
+    const auto first = owner_of(id).size();
+    for (auto at = id.size(); at > first; number /= 10)
+      id[--at] = static_cast<char>('0' + number % 10);
+    return id;
   }
+
+  /// The id at the arbiter to which it has given way. If that stays without a majority, its key was left over. The next acquisition
+  /// may start from it.
+  std::string yielded_to;
 
  private:
   static constexpr std::size_t digits = 4;  // at the end of an id: the number of the SET
   static constexpr milliseconds shortest_pause{5}, longest_pause{500};
-  static constexpr milliseconds longest_wait{
-      3000};  // at the node of a holder: the place in the line is lost then
   static constexpr milliseconds shortest_wait{1000};  // where a key may be left over
   static constexpr milliseconds first_patience{25};
   /// How long an answer may take that is waited for though it decides nothing; and a connection, at least.
@@ -392,54 +381,48 @@ class NodeLeases {
     return std::min({std::max(2 * node.pause, shortest_pause), longest_pause,
                      std::max(lease_ / 3, milliseconds{1})});
   }
-  [[nodiscard]] milliseconds wait() const { return stays_ ? patience_ : wait_; }
-  [[nodiscard]] std::string new_id(const NodeLease& node) {
-    if (node.id.empty() || owner_of(node.id) != owner_of(id_)) return id_;
-    auto id = id_;
-    for (auto [at, rest] = std::pair{id.size(), ++takes_}; rest > 0 && at > id.size() - digits;
-         rest /= 10)
-      id[--at] = static_cast<char>('0' + rest % 10);
-    return id;
-  }
 
   [[nodiscard]] Time due_while_held(const NodeLease& node) const {
-    if (!node.has_key) {
-      const bool is_asked_for = node.asked_at < asked_since_ || node.retry_at < joins_until_;
-      return is_asked_for ? node.retry_at : never;
-    }
-    if (node.confirmed < asked_since_) return node.retry_at;
-    auto at =
-        never;  // one that has joined counts when a majority of the others has confirmed the lock later
+    if (node.retry_at >= ends_at_) return never;
+    if (!node.has_key || node.confirmed < asked_since_) return node.retry_at;
+    // One that has joined counts when a majority of the others has confirmed the lock later.
+    auto at = never;
     for (const auto& other : nodes_) {
       if (other.has_key && !counts(other) && node.confirmed <= other.since)
         at = std::min(at, other.since + join_delay());
     }
-    return at < joins_until_ ? std::max(at, node.retry_at) : never;
+    return at < renews_until_ ? std::max(at, node.retry_at) : never;
+  }
+  /// Returns the lease to ask for. A node that joins does not shorten a longer one, nor prolong one that is not renewed.
+  [[nodiscard]] milliseconds lease_while_held(const NodeLease& node, Time now) const {
+    if (node.has_key && node.confirmed < asked_since_) return extension_;
+    return std::max(left_until(ends_at_, now), now < renews_until_ ? lease_ : milliseconds{1});
   }
   [[nodiscard]] milliseconds join_delay() const { return std::min(lease_ / 30, milliseconds{20}); }
 
-  template <class Get>
-  [[nodiscard]] Time latest_of_majority(const Get& get) const {
-    std::vector<Time> all;
+  [[nodiscard]] Time latest_of_majority(Time NodeLease::*time) const {
+    auto latest = Time::min();
     for (const auto& node : nodes_) {
-      if (counts(node)) all.push_back(get(node));
+      if (!counts(node) || node.*time <= latest) continue;
+      const auto is_as_late = [&](const auto& one) {
+        return counts(one) && one.*time >= node.*time;
+      };
+      if (count(is_as_late) >= majority()) latest = node.*time;
     }
-    if (all.size() < majority()) return Time::min();
-    const auto nth = all.begin() + static_cast<std::ptrdiff_t>(majority() - 1);
-    std::nth_element(all.begin(), nth, all.end(), std::greater<>{});
-    return *nth;
+    return latest;
+  }
+  template <class Is>
+  [[nodiscard]] std::size_t count(const Is& is) const {
+    return static_cast<std::size_t>(std::count_if(nodes_.begin(), nodes_.end(), is));
   }
   /// Each key that begins to count may confirm the next one.
   void confirm() {
     if (phase_ != Phase::held && phase_ != Phase::released) return;
     for (auto to = Time::min(); to != unbroken_until_;) {
       to = unbroken_until_;
-      unbroken_until_ =
-          std::max(to, latest_of_majority([](const NodeLease& node) { return node.confirmed; }));
+      unbroken_until_ = std::max(to, latest_of_majority(&NodeLease::confirmed));
     }
   }
-
-  // Acquiring:
 
   static void give_back(NodeLease& node) {
     if (node.has_key || node.may_grant()) node.left.push_back(node.id);
@@ -447,6 +430,18 @@ class NodeLeases {
     node.has_key = node.is_due = false;
     node.holder.clear();
   }
+  /// Gives up the answer to the latest request, which may have run, or run later.
+  static void leave_in_doubt(NodeLease& node) {
+    if (node.asked == Kind::extend)
+      node.shortest_in_doubt = std::min(node.shortest_in_doubt, node.asked_lease);
+    node.may_be_released = node.may_be_released || node.asked == Kind::release;
+    node.is_in_doubt = node.is_in_doubt || node.may_grant();
+    if (node.may_grant()) give_back(node);
+    node.asked = Kind::none;
+  }
+
+  // Acquiring:
+
   /// Asks all nodes anew, under another id.
   void vote(Time at) {
     phase_ = Phase::acquiring;
@@ -460,7 +455,7 @@ class NodeLeases {
       node.late_grants = 0;
       node.link = Link::open;
     }
-    id_ = first_id(ids_->next());
+    id_ = numbered(ids_->next(), 0);
     takes_ = 0;
     place_ = nobody;
     stays_ = false;
@@ -468,9 +463,7 @@ class NodeLeases {
   }
   /// Gives all back, and waits in the line of one node.
   void wait_at(std::size_t place, milliseconds wait, Time now) {
-    // Nothing signals the end of a lease. But a short one is renewed as a rule, and the place in the line would be lost.
-    wait_ = std::min(
-        wait, std::max(left_until(nodes_[place].free_at, now) + milliseconds{1}, shortest_wait));
+    wait_ = wait;
     awaited_ = owner_of(nodes_[place].holder);
     // Makes sure that no loop is without a pause, whatever the nodes answer.
     vote(now + milliseconds{fruitless_ < 3 ? 0U : 1U << std::min(fruitless_ - 3, 8U)});
@@ -482,16 +475,13 @@ class NodeLeases {
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
       const auto& holder = nodes_[i].holder;
       const bool is_left_over =
-          !holder.empty() && holder == yielded_to_ && votes_of(holder) < majority();
+          !holder.empty() && holder == yielded_to && votes_of(holder) < majority();
       if (nodes_[i].works() && !nodes_[i].refuses_waits && !is_left_over) return i;
     }
     return nobody;
   }
   [[nodiscard]] std::size_t votes_of(std::string_view holder) const {
-    return static_cast<std::size_t>(
-        std::count_if(nodes_.begin(), nodes_.end(), [&](const NodeLease& node) {
-          return !node.holder.empty() && owner_of(node.holder) == owner_of(holder);
-        }));
+    return count([&](const NodeLease& node) { return owner_of(node.holder) == owner_of(holder); });
   }
   [[nodiscard]] bool is_mine(const NodeLease& node, Time now) const {
     const auto least = node.late_grants > 1 ? milliseconds{} : lease_ / 3;
@@ -499,68 +489,70 @@ class NodeLeases {
   }
   /// Returns until when to wait for this answer, which decides nothing: so that the lock is on all nodes that are near.
   [[nodiscard]] static Time lingers_for(const NodeLease& node, Time now) {
-    const bool is_near = node.asked_at + node.usual <= now + linger;
+    const auto answer_at = node.asked_at + node.usual;
+    // An extension that is left in doubt limits all later ones.
+    const bool is_near = (node.asked == Kind::extend ? node.asked_at : answer_at) <= now + linger;
     const bool is_awaited = node.asked != Kind::none && node.works();
-    return is_awaited && is_near ? node.asked_at + 2 * node.usual + linger : Time::min();
+    return is_awaited && is_near ? answer_at + node.usual + linger : Time::min();
   }
 
   void decide(Time now) {
-    look_at_ = never;
-    if (place_ != nobody) {
-      auto& node = nodes_[place_];
-      if (node.works() && !node.has_key && node.holder.empty()) return;
-      if (!node.has_key) return vote(now);
-      place_ = nobody;  // has granted it: now the others
+    const bool waits = now < deadline_;
+    look_at_ = waits ? deadline_ : never;
+    if (!waits && (place_ != nobody || stays_)) {
+      // Its waits end about now, unless a node counts in whole seconds, or hangs.
+      for (const auto& node : nodes_) {
+        const auto end = deadline_ + 2 * node.usual + linger_to_connect;
+        if (node.asked == Kind::queue) look_at_ = std::min(look_at_, end);
+      }
+      if (now >= look_at_) return give_up();
     }
-    std::size_t mine = 0, open = 0, hoped = 0, faint = 0, refused = 0, hopeless = 0;
+    if (place_ != nobody && !nodes_[place_].has_key) {
+      const auto has_key = [](const NodeLease& node) { return node.has_key; };
+      const auto is_away = [](const NodeLease& node) { return node.link == Link::away; };
+      const auto& node = nodes_[place_];
+      const bool is_in_line = node.works() && node.holder.empty() && (waits || node.may_grant());
+      if (is_in_line && count(has_key) == 0 && count(is_away) < majority()) return;
+      if (is_in_line) awaited_.clear();  // the line does not move: see give_way()
+      return waits ? vote(now) : give_up();
+    }
+    if (std::exchange(place_, nobody) != nobody) ask_again(now, true);
+    std::size_t mine = 0, open = 0, late = 0, faint = 0, refused = 0, hopeless = 0;
     for (auto& node : nodes_) {
       // One try may come before the release of the same object.
-      const bool may_be_free = !waits_ && !node.holder.empty() && node.holder == released_;
+      const bool may_be_free = !waits && !node.holder.empty() && owner_of(node.holder) == released_;
       if (may_be_free && node.pause < milliseconds{100}) node.is_due = true;
       const bool is_asked =
           node.has_key || node.asked != Kind::none || node.is_due || node.holder.empty();
       if (is_mine(node, now)) {
         ++mine;
-      } else if (node.works() && is_asked) {
+      } else if ((node.works() && is_asked) || node.link == Link::coming) {
         ++open;
-      } else if (node.link == Link::coming ||
-                 (node.link == Link::open && node.asked != Kind::none)) {
-        ++hoped;
+      } else if (node.link == Link::open && node.asked != Kind::none) {
+        ++late;
       }
       if (node.link == Link::faint) ++faint;
       if (!node.holder.empty()) ++refused;
       if (node.late_grants > 2) ++hopeless;
     }
     was_heard_ = was_heard_ || mine + refused >= majority();
-    if (hopeless > nodes_.size() - majority()) return end(Phase::too_short);
+    if (hopeless >= majority()) return end(Phase::too_short);
     const auto judge = arbiter();
-    const auto rival = judge == nobody ? std::string{} : nodes_[judge].holder;
-    const bool is_judged = !waits_ || judge == nobody || nodes_[judge].has_key || !rival.empty();
+    const bool has_rival = judge != nobody && !nodes_[judge].holder.empty();
+    // Its answer tells whose turn it is, and where to wait.
+    if (waits && judge != nobody && !nodes_[judge].has_key && !has_rival) return;
     if (mine >= majority()) {
-      if (!is_judged) return;  // the answer tells whose turn it is, and where to wait
-      if (waits_ && !rival.empty() && rival != yielded_to_) {
-        yielded_to_ = rival;  // which asks the others now, unless its key was left over
-        return wait_at(judge, shortest_wait, now);
-      }
-      majority_at_ = std::min(majority_at_, now);
-      const auto took = std::max<Time::duration>(linger_to_connect, majority_at_ - voted_at_);
-      look_at_ = Time::min();
-      for (const auto& node : nodes_) {
-        const bool is_coming = node.link == Link::coming ||
-                               (node.has_come && node.asked != Kind::none && node.works());
-        look_at_ =
-            std::max(look_at_, is_coming ? majority_at_ + took : lingers_for(node, majority_at_));
-      }
-      if (now >= look_at_) hold(now);
-      return;
+      if (!waits || !has_rival || nodes_[judge].holder == yielded_to) return hold_soon(now);
+      return give_way(judge, now);
     }
-    if (mine + open + hoped >= majority() || !is_judged) return;
-    if (mine + refused < majority()) {
-      // An error names what each node has said.
-      const bool may_be_heard = open + hoped > 0 || mine + refused + faint >= majority();
-      return may_be_heard ? void() : end(Phase::stuck);
-    }
-    if (!waits_) return give_up(now);
+    // Waiters that have a part of the nodes each must not wait for one that hangs.
+    if (mine + open + (waits ? 0 : late) >= majority()) return;
+    if (mine + refused >= majority()) return waits ? queue(judge, now) : give_up();
+    // An error names what each node has said.
+    if (open + late == 0 && mine + refused + faint < majority()) end(Phase::stuck);
+  }
+  /// Decides where to wait, when too many nodes have refused.
+  void queue(std::size_t judge, Time now) {
     std::size_t votes = 0, place = nobody;  // of the strongest rival
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
       const auto& holder = nodes_[i].holder;
@@ -570,37 +562,64 @@ class NodeLeases {
     }
     if (place == nobody) return end(Phase::stuck);  // none lets it wait
     const bool has_turn = judge != nobody && nodes_[judge].has_key;
-    const bool is_held = votes >= majority();
-    const std::string holder{owner_of(nodes_[place].holder)};
-    if (has_turn && !stays_ && !(is_held && holder == known_holder_)) {
-      stays_ =
-          true;  // waits in the lines of the others, too: rivals may still give way, and releases be under way
-      patience_ = std::min(2 * patience_, shortest_wait);
-      for (auto& node : nodes_) {
-        node.is_due = !node.holder.empty();
-        node.retry_at = now;
-      }
-      return;
+    const auto holder = owner_of(nodes_[place].holder);
+    if (has_turn && !stays_) {
+      // Waits in the lines of the others, too: rivals may still give way, and releases be under way.
+      stays_ = true;
+      // A new rival has got past it, so the last stay was too short.
+      if (std::exchange(stayed_for_, holder) != holder)
+        patience_ = std::min(2 * patience_, shortest_wait);
+      // One that it has not waited for gives way only when it has heard the arbiter.
+      const auto round_trips = holder == awaited_ ? Time::duration{} : 2 * nodes_[place].usual;
+      wait_ = patience_ + std::chrono::ceil<milliseconds>(round_trips);
+      return ask_again(now, false);
     }
-    if (stays_ && is_held) known_holder_ = holder;
     // The order of those who wait is that of the arbiter's line. If it is free, a holder shall get it, too.
-    if (rival.empty()) return wait_at(place, longest_wait, now);
-    const bool may_be_left_over = votes_of(rival) < majority();
-    if (may_be_left_over) yielded_to_ = rival;
-    wait_at(judge, may_be_left_over ? shortest_wait : longest_wait, now);
+    if (judge == nobody || has_turn) return wait_at(place, waits::longest, now);
+    if (votes_of(nodes_[judge].holder) < majority()) return give_way(judge, now);
+    wait_at(judge, waits::in_place, now);
+  }
+  /// Waits behind an id that has the arbiter, but no majority. It asks the others now, unless its key was left over. So the first
+  /// wait is short; if another id follows, the line moves.
+  void give_way(std::size_t judge, Time now) {
+    yielded_to = nodes_[judge].holder;
+    wait_at(judge, awaited_.empty() ? shortest_wait : waits::in_place, now);
+  }
+  /// Asks the nodes that have refused once more. `forgets`: what they have said is too old to count.
+  void ask_again(Time now, bool forgets) {
+    for (auto& node : nodes_) {
+      if (forgets) node.holder.clear();
+      if (forgets) node.link = Link::open;
+      node.is_due = !node.holder.empty();
+      node.retry_at = now;
+    }
   }
   /// Gives back what was granted.
   void end(Phase how) {
     for (auto& node : nodes_) give_back(node);
     phase_ = how;
+    look_at_ = never;
   }
-  void hold(Time now) {
+  /// Holds the lock when the nodes that are near have answered.
+  void hold_soon(Time now) {
+    majority_at_ = std::min(majority_at_, now);
+    const auto took = std::max<Time::duration>(linger_to_connect, majority_at_ - voted_at_);
+    look_at_ = Time::min();
+    for (const auto& node : nodes_) {
+      const bool is_coming =
+          node.link == Link::coming || (node.has_come && node.asked != Kind::none && node.works());
+      look_at_ =
+          std::max(look_at_, is_coming ? majority_at_ + took : lingers_for(node, majority_at_));
+    }
+    if (now < look_at_) return;
     phase_ = Phase::held;
     asked_since_ = Time::min();
     unbroken_until_ = now;
+    ends_at_ = held_until();
     look_at_ = never;
+    if (!is_contended_) yielded_to.clear();
     for (auto& node : nodes_) {
-      if (!node.has_key) give_back(node);
+      leave_in_doubt(node);                // the caller gives its connections back
       node.retry_at = now + join_delay();  // many locks are released before that
       node.pause = {};
       node.link = Link::open;
@@ -614,17 +633,19 @@ class NodeLeases {
   std::uint32_t takes_ = 0;  // under this id, but for the first of each node
   Time unbroken_until_ = Time::min();
   Time asked_since_ = Time::min();  // the latest extend() or release()
-  Time joins_until_ = Time::min();
+  Time ends_at_ = Time::min();      // the lease that was asked for last; min(): it is lost
+  Time renews_until_ = Time::min();
   milliseconds extension_{};
   // Of the acquisition:
   const IdSource* ids_ = nullptr;
-  bool waits_ = false, stays_ = false, is_contended_ = false, was_heard_ = false;
+  bool stays_ = false, is_contended_ = false, was_heard_ = false;
   unsigned fruitless_ = 0;  // waits in a row that have ended at once
-  std::string released_, yielded_to_, awaited_, known_holder_;
+  std::string released_;
+  std::string awaited_, stayed_for_;  // the holders behind which it has last waited, and stayed
   milliseconds wait_{}, patience_{};
   std::size_t place_ = nobody;  // the node in whose line it waits
   std::size_t twin_ = nobody;
-  Time voted_at_{}, majority_at_ = never, look_at_ = never;
+  Time deadline_ = never, voted_at_{}, majority_at_ = never, look_at_ = never;
 };
 
 }  // namespace redis_lock::detail

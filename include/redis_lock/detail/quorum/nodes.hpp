@@ -30,46 +30,57 @@ namespace redis_lock::detail {
 class QuorumKeeper final : public Loop::Job {
  public:
   /// `left`: called when connections were given back.
-  QuorumKeeper(std::shared_ptr<Loop> loop, std::function<void(const QuorumLines&)> left)
+  QuorumKeeper(std::shared_ptr<Loop> loop, std::function<void(QuorumLines&)> left)
       : Loop::Job(true), loop_(std::move(loop)), left_(std::move(left)) {}
 
   /// Begins to work. The loop must know the job.
   void start(const std::vector<Node*>& nodes, milliseconds timeout) {
-    lines_.emplace(nodes, timeout, nullptr, loop_->caller_of(*this));
+    lines_.emplace(nodes, timeout, loop_->caller_of(*this));
   }
   /// Sends the releases that are left, and gives back all connections. The loop must not know the job any more.
   void stop() noexcept {
     std::unique_lock guard{mutex_};
     const auto leases = std::exchange(leases_, {});
-    for (const auto& lease : leases) {
-      if (lease->report) lines_->abandon(lease);
+    try {
+      for (const auto& lease : leases) lines_->abandon(lease, lease->report.has_value());
+    } catch (const std::exception&) {  // no memory: the leases free the locks
     }
     lines_->leave_all();
     guard.unlock();
     for (const auto& lease : leases) lease->report.reset();  // counts it as abandoned
   }
 
-  /// Gets a lock that was just acquired the nodes that it lacks, from this time on.
-  void keep(const QuorumLeasePtr& lease, Time from) {
+  /// Gets a lock that was just acquired the nodes that it lacks.
+  void keep(const QuorumLeasePtr& lease) noexcept try {
+    const auto from = lease->nodes.due();
+    if (from == never) return;
+    loop_->start();
     const std::lock_guard guard{mutex_};
     leases_.insert(lease);
     if (from < looks_at_) loop_->call_at(*this, looks_at_ = from);
+  } catch (const std::exception&) {  // no memory, or no thread: they join with the next extension
   }
-  /// Serves it no more, because it is being released.
+  /// Begins to release a lock, and leaves the rest to the caller.
   void let_go(const QuorumLeasePtr& lease) {
     const std::lock_guard guard{mutex_};
     lease->nodes.release(Time::clock::now());
-    // As a rule, the loop has asked nothing yet. It need not wake up for that.
-    if (leases_.erase(lease) == 0 || lines_->pending().empty()) return;
-    loop_->forget_sockets_of(*this);
-    lines_->abandon(lease, false);
-    loop_->call(*this);
+    leases_.erase(lease);
+    lines_->abandon(lease, false);  // behind what the loop has asked, if it has
+    for (auto& line : *lines_) {
+      line.forget(lease);
+      if (line.has_unsent()) loop_->call(*this);
+    }
   }
-  /// Releases it, and reports how that ends. Call let_go() before.
-  void release(const QuorumLeasePtr& lease) {
+  /// Does the rest, and reports how it ends. Returns false if there is no thread for that.
+  [[nodiscard]] bool release(const QuorumLeasePtr& lease) try {
+    loop_->start();
     const std::lock_guard guard{mutex_};
-    lease->report.emplace(lease);
     serve(lease);
+    lease->ends_later = true;
+    lease->report.emplace(lease);
+    return true;
+  } catch (const Failure&) {
+    return false;
   }
 
   /// Begins to renew these leases. Calls `job` whenever more is known, until forget().
@@ -116,42 +127,36 @@ class QuorumKeeper final : public Loop::Job {
       lease->nodes.extend(duration, Time::clock::now());
       serve(lease);
     }
-    while (!verdict_on(nodes)) {
-      const auto lease_end = lease->expires_at.load();
-      if (nodes.is_hopeless()) lines_->throw_unless_better(lease.get(), end);
-      if (Time::clock::now() >= lease_end) throw lines_->no_majority(lease.get());
-      changed_.wait_until(guard, waitable(lease_end));
+    try {
+      while (!verdict_on(nodes)) {
+        const auto lease_end = lease->expires_at.load();
+        if (nodes.is_hopeless()) lines_->throw_unless_better(lease.get(), end);
+        if (Time::clock::now() >= lease_end) throw lines_->no_majority(lease.get());
+        changed_.wait_until(guard, waitable(lease_end));
+      }
+    } catch (...) {
+      lease->nodes.give_up_extension();
+      throw;
     }
     return *verdict_on(nodes);
   }
 
   void go_on() noexcept override {
-    std::vector<std::pair<QuorumLeasePtr, std::optional<Failure>>> released;
+    Released released;
     loop_->forget_sockets_of(*this);
     std::unique_lock guard{mutex_};
     try {
       lines_->receive();
       auto due = never;
       for (auto next = leases_.begin(); next != leases_.end();) {
-        const auto lease = *next;
-        if (lease->report) {
-          released.emplace_back(lease, std::nullopt);
-          const auto again = go_on_releasing(lease, released.back().second);
-          if (again) released.pop_back();
-          due = std::min(due, again.value_or(never));
-          next = again ? std::next(next) : leases_.erase(next);
-          continue;
-        }
-        due = std::min(due, lines_->serve(lease));
-        // The lock is held for as long as a majority is certain. If that was over before, it stays lost.
-        const auto end = lease->nodes.held_until();
-        if (end != Time::min() && lease->owned()) lease->expires_at = end;
-        next = lease->nodes.is_settled() ? leases_.erase(next) : std::next(next);
+        const auto again = go_on(*next, released);
+        due = std::min(due, again.value_or(never));
+        next = again ? std::next(next) : leases_.erase(next);
       }
+      looks_at_ = std::min(due, lines_->send());
       lines_->leave_idle();
       left_(*lines_);
-      looks_at_ = std::min(due, lines_->due());
-      loop_->wait_for(*this, lines_->pending(), looks_at_);
+      loop_->wait_for(*this, lines_->polled(), looks_at_);
     } catch (const std::exception&) {  // no memory, or no room for a socket
       loop_->call_at(*this, Time::clock::now() + milliseconds{10});
     }
@@ -169,28 +174,38 @@ class QuorumKeeper final : public Loop::Job {
   }
 
  private:
+  using Released = std::vector<std::pair<QuorumLeasePtr, std::optional<Failure>>>;
+
   /// Has the loop serve it. Needs mutex_.
   void serve(const QuorumLeasePtr& lease) {
     leases_.insert(lease);
     loop_->call(*this);
   }
-  /// Returns when to do that again if nothing comes; nothing if it is over.
-  std::optional<Time> go_on_releasing(const QuorumLeasePtr& lease,
-                                      std::optional<Failure>& failure) {
-    try {
-      return lines_->release(lease);
-    } catch (const Failure& thrown) {
-      failure = thrown;
-      lines_->abandon(lease);
-      return std::nullopt;
+  /// Serves one lock. Returns when to do that again if nothing comes; nothing if it needs no more.
+  std::optional<Time> go_on(const QuorumLeasePtr& lease, Released& released) {
+    const auto now = Time::clock::now();
+    if (!lease->report) {
+      const auto due = lines_->serve(lease, now);
+      // The lock is held for as long as a majority is certain. If that was over before, it stays lost.
+      const auto end = lease->nodes.held_until();
+      if (end != Time::min() && lease->owned()) lease->expires_at = end;
+      return lease->nodes.is_settled() ? std::nullopt : std::optional{due};
     }
+    try {
+      if (const auto due = lines_->release(lease, now)) return due;
+      released.emplace_back(lease, std::nullopt);
+    } catch (const Failure& failure) {
+      released.emplace_back(lease, failure);
+    }
+    for (auto& line : *lines_) line.forget(lease);
+    return std::nullopt;
   }
   [[nodiscard]] static std::optional<Extension> verdict_on(const NodeLeases& nodes) {
     return nodes.phase() == NodeLeases::Phase::held ? nodes.verdict() : Extension::gone;
   }
 
   const std::shared_ptr<Loop> loop_;
-  const std::function<void(const QuorumLines&)> left_;
+  const std::function<void(QuorumLines&)> left_;
   std::mutex mutex_;  // guards all below, and the nodes of all leases that are held
   std::condition_variable changed_;
   std::optional<QuorumLines> lines_;
@@ -272,45 +287,24 @@ class QuorumNodes : Pinned {
 
   [[nodiscard]] std::size_t size() const noexcept { return clients_.size(); }
   [[nodiscard]] milliseconds retry_for() const noexcept { return retry_for_; }
-  /// Returns how long a round waits for servers that it needs.
+  /// Returns how long a node may take for an answer that is needed, at least.
   [[nodiscard]] milliseconds timeout(milliseconds expire) const {
     return std::min(timeout_, std::max(expire / 10, milliseconds{20}));
   }
   /// Returns the nodes of the process in which it is called.
-  [[nodiscard]] std::vector<Node*> all() const {
-    std::vector<Node*> nodes;
-    nodes.reserve(size());
-    for (const auto& client : clients_) nodes.push_back(&NodePart::of(*client).node);
-    return nodes;
-  }
+  [[nodiscard]] const std::vector<Node*>& all() const { return process_->all; }
 
   /// Leaves to other threads what these servers still owe, the releases that are left, and idle connections.
-  void end(const QuorumLines& lines) const noexcept {
+  void end(QuorumLines& lines) const noexcept {
     for (const auto& client : clients_) client->deliver_soon();
-    const bool leaves_work = lines.leaves_work();
+    bool leaves_work = false;
+    for (auto& line : lines) leaves_work = std::exchange(line.leaves_work, false) || leaves_work;
     try {
       if (leaves_work) renewer().start();
     } catch (const std::exception&) {  // no thread: the next user of the connections does the work
     }
     renewer().maintain_by(
         after(Time::clock::now(), leaves_work ? until_maintained : usual_longest_idle));
-  }
-
-  /// Begins to release a lock, which nothing else serves any more.
-  void let_go(const QuorumLeasePtr& lease) const {
-    const auto now = Time::clock::now();
-    if (!lease->owned()) lease->found_lost(now);
-    lease->release_by = std::min(lease->expires_at.load(), after(now, retry_for_));
-    keeper().let_go(lease);
-  }
-  /// Has the loop go on with that, and report how it ends. Returns false if there is no thread for that.
-  [[nodiscard]] bool release_later(const QuorumLeasePtr& lease) const try {
-    loop()->start();
-    lease->ends_later = true;
-    keeper().release(lease);
-    return true;
-  } catch (const Failure&) {
-    return false;
   }
 
   [[nodiscard]] std::vector<NodeStatus> statuses() const {
@@ -328,10 +322,8 @@ class QuorumNodes : Pinned {
     return statuses;
   }
 
-  /// Returns the client that counts for QuorumLocks, and whose loop serves those that wait without a thread.
-  [[nodiscard]] ClientState& first() const noexcept { return *clients_.front(); }
-  /// Returns the loop that serves all nodes.
-  [[nodiscard]] const std::shared_ptr<Loop>& loop() const { return first().loop(); }
+  /// Returns the client of a node. The first counts for QuorumLocks, and its loop serves all nodes.
+  [[nodiscard]] ClientState& client(std::size_t i = 0) const noexcept { return *clients_[i]; }
   [[nodiscard]] Renewer& renewer() const { return *process_->renewer; }
   [[nodiscard]] QuorumKeeper& keeper() const { return *process_->keeper; }
 
@@ -339,32 +331,33 @@ class QuorumNodes : Pinned {
   struct ProcessState : Pinned {
     explicit ProcessState(const QuorumNodes& its_nodes)
         : nodes(its_nodes),
-          keeper(std::make_shared<QuorumKeeper>(
-              nodes.loop(), [this](const QuorumLines& lines) { nodes.end(lines); })),
-          renewer(std::make_shared<Renewer>(
-              nodes.loop(),
-              // Each step to a new connection has a limit of its own, so that a far node is no silent one.
-              nodes.least(&Endpoint::connect_timeout) + 3 * nodes.least(&Endpoint::command_timeout),
-              Renewer::Work{[this](Leases batch, Time limit) {
-                              return std::make_shared<QuorumRenewal>(std::move(batch), limit,
-                                                                     *nodes.loop(), *keeper);
-                            },
-                            nullptr, [this] { return nodes.maintain(); }})) {
-      nodes.loop()->add(renewer);
-      nodes.loop()->add(keeper);
-      keeper->start(nodes.all(), nodes.timeout(longest));
+          keeper(share<QuorumKeeper>(loop, [this](QuorumLines& lines) { nodes.end(lines); })) {
+      const auto renew = [this](Leases batch, Time limit) {
+        return std::make_shared<QuorumRenewal>(std::move(batch), limit, *loop, *keeper);
+      };
+      // Each step to a new connection has a limit of its own, so that a far node is no silent one.
+      renewer = share<Renewer>(
+          loop,
+          nodes.least(&Endpoint::connect_timeout) + 3 * nodes.least(&Endpoint::command_timeout),
+          Renewer::Work{renew, nullptr, [this] { return nodes.maintain(); }});
+      for (const auto& client : nodes.clients_) all.push_back(&NodePart::of(*client).node);
+      loop->add(renewer);
+      loop->add(keeper);
+      keeper->start(all, nodes.timeout(longest));
     }
     ~ProcessState() {
       const CancellationPause no_cancellation;
       renewer->stop();
-      nodes.loop()->end(*keeper);
+      loop->end(*keeper);
       keeper->stop();
       // Replies to releases may be still to come. Each Client reads its own from now on.
       for (const auto& client : nodes.clients_) client->renewer().maintain_soon();
     }
     const QuorumNodes& nodes;
+    const std::shared_ptr<Loop>& loop = nodes.client().loop();
     const std::shared_ptr<QuorumKeeper> keeper;
-    const std::shared_ptr<Renewer> renewer;
+    std::shared_ptr<Renewer> renewer;
+    std::vector<Node*> all;
   };
 
   /// How long replies that no caller waits for, and connections that none has taken, are left to callers.

@@ -1,0 +1,392 @@
+#pragma once
+
+// The connection to one node, as its user has it: requests of NodeLeases go out as commands, and replies come back as answers.
+
+#include <algorithm>
+#include <chrono>
+#include <cstddef>
+#include <deque>
+#include <functional>
+#include <memory>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include <redis_lock/detail/net/node.hpp>
+#include <redis_lock/detail/quorum/node_leases.hpp>
+
+namespace redis_lock::detail {
+
+/// One acquisition of a QuorumLock.
+struct QuorumLease : Lease {
+  QuorumLease(std::size_t size, milliseconds expire) : nodes(size, expire) {}
+
+  /// Returns how it has ended, when its release is over.
+  [[nodiscard]] Event::Kind end_of_release() noexcept {
+    const auto said = nodes.verdict();
+    if (said && detail::is_lost(*said)) found_lost(reason_of(*said));
+    return is_lost() ? Event::Kind::lost : Event::Kind::released;
+  }
+
+  /// Returns what to release for this id. As a rule, all nodes have the same.
+  [[nodiscard]] std::shared_ptr<const Claim> claim_of(const std::string& its_id) {
+    const auto until = nodes.phase() == NodeLeases::Phase::released ? kept_until : Time::min();
+    if (!claim || claim->id != its_id || claim->kept_until != until)
+      claim = std::make_shared<const Claim>(Claim{keys, its_id, signal_expire, until});
+    return claim;
+  }
+
+  /// Used by the call that acquires or releases the lock; in between, guarded by the mutex of the QuorumKeeper.
+  NodeLeases nodes;
+  std::shared_ptr<const Claim> claim;  // the latest; guarded like `nodes`
+  std::optional<EndReport> report;     // of an unlock() that does not wait
+  Time release_by = never;             // when to give up waiting for a majority
+};
+using QuorumLeasePtr = std::shared_ptr<QuorumLease>;
+
+/// The requests of one user to one node. They go out together in send(), and are answered in order. Nothing here blocks.
+class NodeLine {
+ public:
+  using Kind = NodeRequest::Kind;
+  using Link = NodeLease::Link;
+  using State = Node::State;
+
+  /// `index`: of the node in a lease. `least`: how long it may take to answer, at least. `wake`: makes a user that does not block
+  /// look again when a connection was opened; null: it polls polled(), and sets is_ready.
+  NodeLine(Node& its_node, std::size_t index, milliseconds least, std::function<void()> wake)
+      : node(its_node), index_(index), least_(least), wake_(std::move(wake)) {}
+
+  /// Takes a connection, or has one opened. Returns whether the node can be asked now.
+  [[nodiscard]] Link connect(Time now) {
+    if (!connection_ && now >= connect_at_) open(now);
+    if (connection_) return Link::open;
+    if (state_ == State::resting) return Link::away;
+    return state_ == State::opening ? Link::coming : Link::faint;
+  }
+  /// Returns when connect() may find a connection, if nothing comes.
+  [[nodiscard]] Time connects_at() const noexcept {
+    return connection_ ? Time::min() : connect_at_;
+  }
+  /// Lets later callers with a majority go on at once, if the connection is still being opened.
+  void give_up_waiting() const {
+    if (state_ == State::opening) node.give_up_waiting();
+  }
+
+  /// Asks for what the lease needs next. Only a release needs no connection.
+  void ask(const QuorumLeasePtr& lease, Time now) {
+    auto request = lease->nodes.next(index_, now);
+    ReleasePtr release;
+    if (request.kind == Kind::release) {
+      release = std::make_unique<Release>(lease->claim_of(request.id), after(now, request.lease));
+      if (!connection_) return node.deliver(std::move(release));
+    }
+    const bool ends_wait = release && waits();
+    asked_.push_back({lease, std::move(request), std::move(release)});
+    ++unsent_;
+    if (is_silent_) lease->nodes.silent(index_);
+    if (!ends_wait) return;
+    (void)send();
+    if (connection_) connection_->end_sending();
+    leave();
+  }
+  /// Asks for the `reply` to a command that is not about a lock of this process, unless it has come, or the node has failed twice.
+  /// Returns whether it may still come; if it `is_hurried`, soon.
+  [[nodiscard]] bool ask(const Commands& question, Request kind, Time now, bool is_hurried) {
+    if (asked_.empty() && !reply && failures_ < 2 && connect(now) == Link::open) {
+      asked_.push_back({nullptr, {Kind::none, {}, now}, nullptr, kind, &question});
+      ++unsent_;
+    }
+    if (connection_) return !asked_.empty() && !(is_hurried && is_silent_);
+    return state_ == State::opening || (!is_hurried && state_ != State::resting);
+  }
+  /// Drops the answers for this lease: another thread uses it from now on.
+  void forget(const QuorumLeasePtr& lease) noexcept {
+    for (auto& each : asked_) each.is_wanted = each.is_wanted && each.lease != lease;
+  }
+
+  [[nodiscard]] bool has_unsent() const noexcept { return unsent_ > 0; }
+  /// Sends what was asked, in one write. Returns when to call receive() if nothing comes.
+  [[nodiscard]] Time send() try {
+    if (unsent_ > 0) {
+      const auto first = asked_.end() - static_cast<std::ptrdiff_t>(unsent_);
+      commands_.clear();
+      std::for_each(first, asked_.end(), [this](Asked& each) { add_commands(each); });
+      unsent_ = 0;
+      patience_ = patience();
+      std::for_each(first, asked_.end(), [this](Asked& each) {
+        const auto bytes = &each == &asked_.back() ? commands_.bytes() : std::string_view{};
+        each.from = connection_->send(bytes, each.count, each.request.sent, each.kind,
+                                      std::move(each.release));
+      });
+    }
+    return asked_.empty() ? never : std::min({nudge_.at, stirs_at_, late_at(is_silent_)});
+  } catch (const Failure& why) {
+    lose(why);
+    return Time::min();
+  }
+  /// Returns what to poll; nothing if nothing is to come.
+  [[nodiscard]] std::optional<pollfd> polled() const noexcept {
+    if (!asked_.empty()) return connection_->polled();
+    if (wake_ || state_ == State::resting) return std::nullopt;
+    return pollfd{arrival_->descriptor(), POLLIN, 0};
+  }
+  /// Returns what decides whether to poll for the answer before sleeping; null if none is due at once.
+  [[nodiscard]] Spinner* spinner() const noexcept {
+    return asked_.empty() || waits() ? nullptr : &connection_->spinner;
+  }
+  /// Reads what has come, and tells the leases.
+  void receive() try {
+    if (arrival_ && arrival_->take()) connect_at_ = Time::min();
+    if (asked_.size() == unsent_) return;
+    if (!connection_->is_sound()) throw Failure{errc::connection_failed, "out of memory"};
+    if (connection_->has_unsent()) connection_->flush();
+    if (wake_ || std::exchange(is_ready, false)) connection_->receive();
+    const auto now = Time::clock::now();
+    while (asked_.size() > unsent_) {
+      auto& first = asked_.front();
+      auto* const next = connection_->next(first.from);
+      if (!next) return mind_time(now);
+      replies_[first.received] = std::move(*next);
+      if (++first.received > 1) nudge_.hurry(now);  // a BLPOP has ended
+      if (first.received == first.count) accept(now);
+    }
+  } catch (const Failure& why) {
+    lose(why);
+  }
+
+  [[nodiscard]] bool is_idle() const noexcept { return connection_ && asked_.empty(); }
+  /// Gives back the connection. What is not answered on it is left to other threads.
+  void leave() noexcept {
+    try {
+      (void)send();
+    } catch (const std::exception&) {  // no memory: other threads send the releases
+    }
+    stop_opening();
+    drop(asked_);
+    asked_.clear();
+    if (!connection_) return;
+    leaves_work = leaves_work || connection_->owes_releases();
+    if (wake_) connection_->set_waiting(true);
+    node.give_back(std::move(connection_), std::exchange(is_silent_, false));
+  }
+  /// Does that, and forgets what has failed.
+  void reset() noexcept {
+    leave();
+    failure.reset();
+    failures_ = 0;
+  }
+
+  Node& node;
+  std::optional<Failure> failure;  // why the node did not answer
+  std::optional<Reply> reply;      // to the question
+  bool is_ready = false;           // the socket, by the poll of a user that blocks
+  bool is_polled = false;          // by that user, before it sleeps
+  /// Whether other threads must look after connections soon: replies to releases are still to come, or one was opened that this
+  /// may not have taken.
+  bool leaves_work = false;
+
+ private:
+  /// A request that is not answered yet.
+  struct Asked {
+    QuorumLeasePtr lease;  // null for a question
+    NodeRequest request;
+    ReleasePtr release;  // until it is sent
+    Request kind = Request::release;
+    const Commands* question = nullptr;
+    std::size_t count = 0, received = 0;  // of its replies
+    Pipeline::Number from = 0;
+    bool is_wanted = lease != nullptr;  // the lease is told the answer
+  };
+
+  static constexpr milliseconds between_attempts{100};  // to connect
+  /// Others do not wait for a node that takes longer than this, and much longer than usual.
+  static constexpr milliseconds least_patience{20};
+
+  [[nodiscard]] bool waits() const noexcept {
+    return !asked_.empty() && asked_.back().request.kind == Kind::queue;
+  }
+  [[nodiscard]] milliseconds patience() const noexcept {
+    return node.health().round_trips.patience(node.endpoint().command_timeout, least_patience);
+  }
+
+  void open(Time now) {
+    connection_ = node.take();
+    if (connection_) {
+      stop_opening();
+      if (wake_) connection_->set_waiting(false);
+      // An earlier user has left a request, and nothing has come since.
+      is_silent_ = connection_->owes() && connection_->silent_since() < now - patience() &&
+                   !connection_->stale();
+      return;
+    }
+    if (!arrival_) arrival_ = std::make_shared<Arrival>(wake_);
+    leaves_work = true;
+    state_ = node.open(arrival_, state_ != State::resting);
+    connect_at_ = state_ == State::resting ? now + between_attempts : never;
+    if (state_ == State::resting) failure = node.health().connect_failure();
+  }
+  void stop_opening() noexcept {
+    if (arrival_) node.leave(std::exchange(arrival_, nullptr));
+    state_ = State::resting;
+    connect_at_ = Time::min();
+  }
+
+  void add_commands(Asked& asked) {
+    const auto before = commands_.size();
+    if (asked.question) {
+      commands_.add_again(*asked.question, 0);
+    } else if (asked.release) {
+      add_call(commands_, asked.release->call(), false);
+    } else if (asked.request.kind == Kind::extend) {
+      asked.kind = Request::extend;
+      const auto expire = std::to_string(asked.request.lease.count());
+      add_call(commands_, extend_call(*asked.lease->keys, asked.request.id, expire), false);
+    } else {
+      asked.kind = asked.request.asks_holder ? Request::look : Request::vote;
+      if (asked.request.kind == Kind::queue) add_wait(asked);
+      const auto& keys = *asked.lease->keys;
+      const auto expire = std::to_string(asked.request.lease.count());
+      commands_.add({"SET", keys.lock, asked.request.id, "NX", "PX", expire});
+      if (asked.request.asks_holder) commands_.add({"GET", keys.lock}).add({"PTTL", keys.lock});
+      // Whether the server runs scripts, as the release is one. No lock has an id that is missing.
+      if (!connection_->runs_scripts)
+        commands_.add({"evalsha", release_script.digest, "2", keys.lock, keys.signal});
+    }
+    asked.count = commands_.size() - before;
+    if (replies_.size() < asked.count) replies_.resize(asked.count);
+  }
+  void add_wait(Asked& asked) {
+    const auto& keys = *asked.lease->keys;
+    const bool whole_seconds = connection_->whole_seconds;
+    auto& wait = asked.request.wait;
+    if (whole_seconds) wait = std::chrono::ceil<std::chrono::seconds>(wait);
+    // While the lock is held, the signal of an earlier release is stale, and would end the wait at once.
+    add_call(commands_, look_call(keys, "look", asked.lease->signal_expire), false);
+    commands_.add({"BLPOP", keys.signal, in_seconds(wait, whole_seconds)});
+    asked.kind = Request::wait;
+    wait += lateness(whole_seconds);
+    nudge_ = {after(asked.request.sent, wait + milliseconds{1})};
+    stirs_at_ = asked.request.sent + longest_silence;
+  }
+
+  /// Ends the first request, whose replies have all come.
+  void accept(Time now) {
+    const auto done = std::move(asked_.front());
+    asked_.pop_front();
+    auto& health = node.health();
+    if (done.kind == Request::wait) {
+      nudge_.at = stirs_at_ = never;
+    } else {
+      health.round_trips.add(now - done.request.sent);
+    }
+    if (!asked_.empty()) patience_ = patience();
+    is_silent_ = false;
+    failure.reset();
+    failures_ = 0;
+    try {
+      const auto answer = answer_to(done);
+      if (done.kind == Request::look && done.lease) health.worked(Request::vote);
+      if (done.kind == Request::vote && !is_lost(answer.said)) health.worked(Request::look);
+      if (done.is_wanted) done.lease->nodes.answered(index_, done.request, answer, now);
+    } catch (const Failure& refusal) {
+      failure = refusal;
+      failures_ = 2;  // asking again gets the same answer
+      if (done.is_wanted) done.lease->nodes.failed(index_, done.request, true, now);
+    }
+  }
+  /// Reads the replies. Throws Failure if the node has refused the request.
+  [[nodiscard]] NodeAnswer answer_to(const Asked& done) {
+    auto next = replies_.cbegin();
+    if (done.question) {
+      expect_no_error(*next);
+      reply = *next;
+      return {};
+    }
+    if (done.kind == Request::extend) return {extension_of(*next)};
+    if (done.kind == Request::release) return {extension_of(*next, "the release script")};
+    const Reply* refusal = nullptr;  // of the wait
+    if (done.kind == Request::wait) {
+      if (next->is_error()) refusal = &*next;
+      const auto how = wake_up_of(*++next);
+      if (how == WakeUp::refused_fraction) connection_->whole_seconds = true;
+      if (how == WakeUp::refused && next->is_error()) refusal = &*next;
+      ++next;
+    }
+    expect(*next, next->is_ok() || next->is_nil(), "SET");
+    const auto& last = replies_[done.count - 1];
+    if (!connection_->runs_scripts && is_about_missing_scripts(last)) refusal = &last;
+    connection_->runs_scripts = !refusal || connection_->runs_scripts;
+    if (next->is_ok()) return {Extension::extended};
+    if (refusal) throw failure_of(*refusal);
+    if (!done.request.asks_holder) return {Extension::not_ours};
+    const auto id = string_of(next[1], "GET");
+    return {Extension::not_ours, id && id->empty() ? "?" : id.value_or(""), left_of(next[2])};
+  }
+
+  /// Returns when the answer to the first request is late: at first, others go on without it; then it is not waited for.
+  [[nodiscard]] Time late_at(bool is_silent) const {
+    const auto& request = asked_.front().request;
+    return after(request.sent, request.wait + std::max(patience_, is_silent ? least_ : patience_));
+  }
+  void mind_time(Time now) {
+    if (now >= nudge_.at) connection_->send_nudge(nudge_, now, late_at(true));
+    if (now >= stirs_at_) {
+      stirs_at_ = now + longest_silence;
+      connection_->send_nothing(late_at(true));
+    }
+    if (now < late_at(false)) return;
+    const bool was_silent = std::exchange(is_silent_, true);
+    if (now >= late_at(true))
+      return fail({errc::timed_out, "no answer within the timeout", Failure::Kind::transient});
+    if (was_silent) return;
+    for (const auto& each : asked_) {
+      if (each.is_wanted) each.lease->nodes.silent(index_);
+    }
+  }
+  void lose(const Failure& why) {
+    fail(why);
+    node.give_up(std::move(connection_), why);
+    is_silent_ = false;
+  }
+  void fail(const Failure& why) {
+    auto failed = std::exchange(asked_, {});
+    drop(failed);
+    failure = why;
+    ++failures_;
+    const auto now = Time::clock::now();
+    for (const auto& each : failed) {
+      if (each.is_wanted) each.lease->nodes.failed(index_, each.request, false, now);
+    }
+  }
+  /// Waits for none of these any more. Other threads send the releases that were not sent.
+  void drop(std::deque<Asked>& all) noexcept {
+    for (auto& each : all) {
+      if (each.release) node.deliver(std::move(each.release));
+    }
+    unsent_ = 0;
+    nudge_.at = stirs_at_ = never;
+  }
+
+  const std::size_t index_;
+  const milliseconds least_;
+  const std::function<void()> wake_;
+  std::unique_ptr<Connection> connection_;
+  // If there is no connection:
+  State state_ = State::resting;
+  std::shared_ptr<Arrival> arrival_;  // null if none had to be opened
+  Time connect_at_ = Time::min();     // when to look for one again
+
+  std::deque<Asked> asked_;
+  std::size_t unsent_ = 0;  // the last of these
+  Commands commands_;       // for its memory
+  Replies replies_;         // to the first of these
+  bool is_silent_ = false;  // that one is late
+  milliseconds patience_{};
+  Nudge nudge_;  // for a BLPOP
+  Time stirs_at_ =
+      never;  // then something is sent behind it, so that nothing on the way takes the connection for dead
+  unsigned failures_ = 0;  // in a row
+};
+
+}  // namespace redis_lock::detail
