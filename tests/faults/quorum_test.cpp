@@ -16,6 +16,18 @@ class QuorumFault : public ::testing::Test {
  protected:
   explicit QuorumFault(std::size_t count = 3) : nodes(count) {}
 
+  /// Extends the lock until that has reached each node since it started. Then the holder has read the grants of all.
+  [[nodiscard]] bool extend_on_all(QuorumLock& lock) {
+    return eventually([&] {
+      lock.extend();
+      for (std::size_t i = 0; i < nodes.size(); ++i) {
+        auto calls = nodes.redis(i).calls();
+        if (calls["pexpire"] <= calls["lpush"]) return false;  // a release has both
+      }
+      return true;
+    });
+  }
+
   const std::string name = "name";
   const std::string key = "lock:" + name;
   QuorumServers nodes;
@@ -76,13 +88,7 @@ TEST_P(QuorumRepair, AndARenewalLetAnyMinorityFail) {
   lock.lock();
   // Each minority in turn loses its data, the far one first. The last is killed.
   for (std::size_t turn = 0; turn < 3; ++turn) {
-    for (std::size_t i = 0; i < size; ++i) {  // a node is extended once its grant is read
-      ASSERT_TRUE(eventually([&] {
-        lock.extend();
-        const auto calls = [&](const char* command) { return nodes.redis(i).calls_of(command); };
-        return calls("pexpire") > calls("lpush");  // a release has both
-      }));
-    }
+    ASSERT_TRUE(extend_on_all(lock));
     lock.extend();
     for (std::size_t i = 0; i < size / 2; ++i) {
       auto& server = nodes.server(size - 1 - (turn * (size / 2) + i) % size);
@@ -167,6 +173,7 @@ TEST_F(QuorumFault, ThatRefusesTheLastReleaseIsAskedAgain) {
     ASSERT_TRUE(eventually([&] { return nodes.values(key) == std::vector<std::string>(3); }));
     auto given = acquired(lock);
     ASSERT_TRUE(given.guard);
+    ASSERT_TRUE(extend_on_all(lock));  // on a busy machine, one may join behind the wait
     nodes.command("CONFIG", "SET", "min-replicas-to-write", 1);
     for (std::size_t i = 0; i < nodes.size(); ++i) {
       before.push_back(calls(i));
