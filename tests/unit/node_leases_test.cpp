@@ -160,6 +160,15 @@ TEST_F(WaiterOnNodes, KeepsItsPlaceWhileTheOthersRefuse) {
   EXPECT_EQ(leaves.id, wait.id);
 }
 
+TEST_F(WaiterOnNodes, LeavesItsPlaceWhenAnEarlierNodeAnswers) {
+  leases.silent(0);
+  for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 30ms);
+  ASSERT_EQ(leases.next(0, start + 30ms).kind, Kind::release);
+  ASSERT_EQ(leases.next(1, start + 30ms).kind, Kind::queue);
+  answer(0, leases.next(0, start + 3030ms), refusal, start + 3031ms);
+  EXPECT_EQ(leases.place(), NodeLeases::nobody);
+}
+
 TEST_F(WaiterOnNodes, LetsTheNodeEndItsWaitAtTheDeadline) {
   leases.wait_until(start + 101ms, start);
   const auto wait = queue();

@@ -512,7 +512,10 @@ class NodeLeases {
       const auto is_away = [](const NodeLease& node) { return node.link == Link::away; };
       const auto& node = nodes_[place_];
       const bool is_in_line = node.works() && node.holder.empty() && (waits || node.may_grant());
-      if (is_in_line && count(has_key) == 0 && count(is_away) < majority()) return;
+      // An earlier node answers that was slow or away: the others wait there.
+      const auto judge = arbiter();
+      const bool is_astray = judge < place_ && !nodes_[judge].holder.empty();
+      if (is_in_line && !is_astray && count(has_key) == 0 && count(is_away) < majority()) return;
       if (is_in_line) awaited_.clear();  // the line does not move: see give_way()
       return waits ? vote(now) : give_up();
     }
