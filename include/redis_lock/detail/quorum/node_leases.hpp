@@ -550,6 +550,10 @@ class NodeLeases {
     }
     // Waiters that have a part of the nodes each must not wait for one that hangs.
     if (mine + open + (waits ? 0 : late) >= majority()) return;
+    // The line of the others is at the first node that works: each of them has taken a connection to it.
+    for (std::size_t i = 0; waits && judge != nobody && i < judge; ++i) {
+      if (nodes_[i].link == Link::coming) return;
+    }
     if (mine + refused >= majority()) return waits ? queue(judge, now) : give_up();
     // An error names what each node has said.
     if (open + late == 0 && mine + refused + faint < majority()) end(Phase::stuck);
