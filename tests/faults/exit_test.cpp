@@ -235,6 +235,26 @@ TEST_F(ProcessExit, GivesNoLockAwayIfNoThreadHasEverBlocked) {
   EXPECT_FALSE(redis.exists(key));
 }
 
+TEST(QuorumAtProcessExit, GoesToNoThreadThatWaitsForIt) {
+  QuorumServers nodes{3};
+  Child child{[&]() -> int {
+#ifdef REDIS_LOCK_TEST_WITH_ASAN
+    is_forked = true;
+#endif
+    static const SlowEnd end;
+    static redis_lock::QuorumLock lock{nodes.clients(), "name"};
+    static auto* const own = new redis_lock::QuorumLock{nodes.clients(), "name"};
+    if (!nodes.lock_on_all(lock, "lock:name")) return 1;
+    std::thread{[] {
+      own->lock();
+      sleep_for_ever();
+    }}.detach();
+    std::exit(eventually([&] { return nodes.redis().info("blocked_clients") == 1; }) ? 0 : 2);
+  }};
+  EXPECT_EQ(end_of(child), exit_with(0));
+  EXPECT_TRUE((redis_lock::QuorumLock{nodes.clients(), "name"}.try_lock()));
+}
+
 TEST_F(ProcessExit, LeavesAStaticSharedLockToAThreadThatReads) {
   static std::atomic<bool> reads{false}, is_destroyed{false}, has_unlocked{false};
   Child child{[&]() -> int {

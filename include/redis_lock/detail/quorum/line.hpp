@@ -265,6 +265,7 @@ class NodeLine {
     add_call(commands_, look_call(keys, "look", asked.lease->signal_expire), false);
     commands_.add({"BLPOP", keys.signal, in_seconds(wait, whole_seconds)});
     asked.kind = Request::wait;
+    system::OpenSockets::set_waiting(connection_->polled().fd, true);
     wait += lateness(whole_seconds);
     nudge_ = {after(asked.request.sent, wait + milliseconds{1})};
     stirs_at_ = asked.request.sent + longest_silence;
@@ -277,6 +278,7 @@ class NodeLine {
     auto& health = node.health();
     if (done.kind == Request::wait) {
       nudge_.at = stirs_at_ = never;
+      system::OpenSockets::set_waiting(connection_->polled().fd, false);
     } else {
       health.round_trips.add(now - done.request.sent);
     }
