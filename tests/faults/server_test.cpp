@@ -149,6 +149,16 @@ TEST(ServerWithoutEval, IsReportedByTheFirstLock) {
   EXPECT_EQ(acquired(other).error, errc::server_error);
 }
 
+TEST(ServerWithoutEval, IsReportedByAQuorumLock) {
+  std::deque<RedisServer> servers;
+  std::vector<Client> nodes;
+  const std::vector<std::string> arguments{"--rename-command", "EVAL", ""};
+  for (int i = 0; i < 3; ++i)
+    nodes.emplace_back(servers.emplace_back(any_transport, arguments).uri());
+  QuorumLock lock{nodes, "job"};
+  EXPECT_THAT(message_of<Error>([&] { lock.lock(); }), HasSubstr("locks need Lua scripts"));
+}
+
 /// One that is being shut down answers PING, but postpones writes until a replica has caught up. Its successor goes on.
 TEST(ServerThatPostponesWrites, IsWaitedForWhileItAnswersPings) {
   const RedisServer server;

@@ -121,8 +121,8 @@ inline constexpr std::array known_errors{
 [[nodiscard]] inline bool is_about_missing_scripts(const Reply& error) {
   return says(error, "Lua scripting support disabled") ||
          says(error, "Could not find scripting engine") ||  // Valkey 9.1 without its module for Lua
-         (error.is_error("ERR unknown command") &&
-          (says(error, "'EVAL") || says(error, "`EVAL") || says(error, "evalsha")));
+         (error.is_error("ERR unknown command") && (says(error, "'EVAL") || says(error, "`EVAL") ||
+                                                    says(error, "'eval") || says(error, "`eval")));
 }
 
 /// Returns whether the keys of a command are in different slots. Some servers and proxies say ERR in front of the code.

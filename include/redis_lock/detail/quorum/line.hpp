@@ -251,7 +251,7 @@ class NodeLine {
       if (asked.request.asks_holder) commands_.add({"GET", keys.lock}).add({"PTTL", keys.lock});
       // Whether the server runs scripts, as the release is one. No lock has an id that is missing.
       if (!connection_->runs_scripts)
-        commands_.add({"evalsha", release_script.digest, "2", keys.lock, keys.signal});
+        commands_.add({"eval", release_script.text, "2", keys.lock, keys.signal});
     }
     asked.count = commands_.size() - before;
     if (replies_.size() < asked.count) replies_.resize(asked.count);
@@ -317,8 +317,10 @@ class NodeLine {
     }
     expect(*next, next->is_ok() || next->is_nil(), "SET");
     const auto& last = replies_[done.count - 1];
-    if (!connection_->runs_scripts && is_about_missing_scripts(last)) refusal = &last;
-    connection_->runs_scripts = !refusal || connection_->runs_scripts;
+    if (!connection_->runs_scripts &&
+        (is_about_missing_scripts(last) || is_about_several_slots(last)))
+      throw failure_of(last);
+    connection_->runs_scripts = true;
     if (next->is_ok()) return {Extension::extended};
     if (refusal) throw failure_of(*refusal);
     if (!done.request.asks_holder) return {Extension::not_ours};
