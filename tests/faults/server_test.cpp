@@ -159,6 +159,20 @@ TEST(ServerWithoutEval, IsReportedByAQuorumLock) {
   EXPECT_THAT(message_of<Error>([&] { lock.lock(); }), HasSubstr("locks need Lua scripts"));
 }
 
+TEST(ClusterBehindOneAddress, RefusesANameWithoutATagBehindOneWithATag) {
+  const FakeServer proxy{FakeServer::each_command([](const Command& command) -> std::string {
+    if (command.front() == "SET") return "+OK\r\n";
+    const bool has_two_slots = command.size() > 4 && command[3] == "lock:job";
+    return has_two_slots ? "-ERR CROSSSLOT Keys in request don't hash to the same slot\r\n"
+                         : ":0\r\n";
+  })};
+  const Client client{proxy.uri()};
+  Lock tagged{client, "{job}"}, untagged{client, "job"};
+  tagged.lock();
+  tagged.unlock();
+  EXPECT_THAT(message_of<Error>([&] { untagged.lock(); }), HasSubstr("a name in braces"));
+}
+
 /// One that is being shut down answers PING, but postpones writes until a replica has caught up. Its successor goes on.
 TEST(ServerThatPostponesWrites, IsWaitedForWhileItAnswersPings) {
   const RedisServer server;

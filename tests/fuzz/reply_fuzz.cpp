@@ -97,7 +97,7 @@ void check_given_back(const redisContext& context) {
 struct Link {
   Connection& connection;
   bool whole_seconds = false;
-  bool runs_scripts = false;
+  bool runs_scripts = false, runs_tagged_scripts = false;
   bool asked_elsewhere = false;
   redis_lock::detail::Progress progress{};
   [[nodiscard]] static bool must_undo() { return false; }
