@@ -14,7 +14,6 @@
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/random.hpp>
-#include <redis_lock/detail/net/calls.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/loop.hpp>
 #include <redis_lock/detail/net/opening.hpp>
@@ -162,12 +161,5 @@ class Watch final : public Loop::Job {
   const std::function<void()> renew_;
   PartsUnderWay<Listener> listeners_{loop_};
 };
-
-/// Makes the Watch of this endpoint; null: there is one server only.
-[[nodiscard]] inline std::shared_ptr<Watch> make_watch(Calls&,
-                                                       const std::shared_ptr<Topology>& topology,
-                                                       Loop& loop, std::function<void()> renew) {
-  return topology->fail_over() ? share<Watch>(topology, loop, std::move(renew)) : nullptr;
-}
 
 }  // namespace redis_lock::detail
