@@ -239,13 +239,16 @@ class SentinelFleet final : public Members {
     for (auto& sentinel : sentinels_) {
       if (!sentinel->is_running()) sentinel->revive();
     }
-    revive_members();
-    // The sentinels would do it too, but take their time.
-    const auto& master = member(present);
-    for (auto& member : members_) {
-      if (member.get() != &master && member->is_master())
-        member->redis().command("REPLICAOF", master.host(), master.port());
-    }
+    // The sentinels would do it too, but take their time. If they are faster, they close the connections to that server.
+    require_soon("the old master", [&] {
+      revive_members();
+      const auto& master = member(present);
+      for (auto& member : members_) {
+        if (member.get() != &master && member->is_master())
+          member->redis().command("REPLICAOF", master.host(), master.port());
+      }
+      return "";
+    });
     await_stability();
   }
 
