@@ -29,21 +29,21 @@ TEST(CommandsPerCycle, OfReadersWritersAndPermitsAreTwoScripts) {
   expect_two_scripts(server, redis_lock::Semaphore{client, "cycle", 4});
 }
 
-/// At most `most` with any number of waiters; and not so few that they cannot have contended. A machine so slow that
-/// waits are cut into slices adds one wait and one or two commands for each slice.
+/// At most `most` commands for each acquisition with any number of waiters, and at least `least_waits` waits.
 template <class Count>
-void expect_constant(double least, double most, Count count) {
+void expect_constant(double least_waits, double most, Count count) {
   for (const int waiters : {2, 8, 64, 256}) {
-    const auto each = sum(count(waiters));
-    EXPECT_LE(each, most) << waiters << " waiters";
-    EXPECT_GE(each, least) << waiters << " waiters: they did not contend, or were not counted";
+    auto each = count(waiters);
+    EXPECT_LE(sum(each), most) << waiters << " waiters";
+    EXPECT_GE(each["blpop"], least_waits)
+        << waiters << " waiters: they did not contend, or were not counted";
   }
 }
 
 /// First attempt: SET, PTTL. Wait: BLPOP, SET, PTTL. Release: EVALSHA, and GET, DEL, LPUSH, PEXPIRE, DEL in it.
 TEST(CommandsPerAcquisition, DoNotGrowWithTheWaiters) {
   const RedisServer server;
-  expect_constant(10, 13,
+  expect_constant(0.5, 13,
                   [&](int waiters) { return commands_per_acquisition(server, waiters, 1000); });
 }
 
@@ -51,7 +51,7 @@ TEST(CommandsPerSharedAcquisition, DoNotGrowWithTheWaiters) {
   const RedisServer server;
   for (const auto& [percent_readers, most] : {std::pair{0, 20}, {90, 36}}) {
     SCOPED_TRACE(percent_readers);
-    expect_constant(15, most, [&, percent = percent_readers](int waiters) {
+    expect_constant(0.05, most, [&, percent = percent_readers](int waiters) {
       return commands_per_shared_acquisition(server, percent, waiters, 1000);
     });
   }
@@ -59,7 +59,7 @@ TEST(CommandsPerSharedAcquisition, DoNotGrowWithTheWaiters) {
 
 TEST(CommandsPerPermit, DoNotGrowWithTheWaiters) {
   const RedisServer server;
-  expect_constant(20, 36,
+  expect_constant(0.25, 36,
                   [&](int waiters) { return commands_per_permit(server, 4, waiters, 1000); });
 }
 
