@@ -51,6 +51,8 @@ check() {
   } >"$logs/$name-result"
 }
 
+export REDIS_LOCK_SEEDS=1  # further seeds of a simulation use memory in the same ways
+
 install_missing "${test_packages[@]}" valgrind
 if [[ $build == build/gcc ]]; then
   build_with_gcc "${test_programs[@]##*/}"
