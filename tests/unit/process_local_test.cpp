@@ -1,4 +1,6 @@
 #include <atomic>
+#include <cstdlib>
+#include <future>
 #include <memory>
 #include <mutex>
 #include <set>
@@ -28,6 +30,23 @@ struct State {
 
   static inline std::atomic<int> made{0}, destroyed{0};
 };
+
+TEST(ExitFunctions, AreNotBeingAddedWhileAChildIsForked) {
+  using redis_lock::detail::system::ExitFunctions;
+  for (int round = 0; round < 10 && !HasFailure(); ++round) {
+    std::atomic<int> added{0};
+    std::promise<void> forked;
+    std::thread adding{[&, is_forked = forked.get_future()] {
+      while (++added < 10'000) ExitFunctions::add([] {});
+      is_forked.wait();
+    }};
+    while (added == 0) std::this_thread::yield();
+    Child child{[] { return std::atexit([] {}); }};
+    forked.set_value();
+    adding.join();
+    EXPECT_EQ(child.exit_code(), 0);
+  }
+}
 
 class ProcessLocalState : public ::testing::Test {
  protected:

@@ -18,6 +18,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/error.hpp>
@@ -124,7 +125,7 @@ class ProgramEnd {
   /// Time::min() if none does. It comes soon, because what is static may wait for that caller.
   [[nodiscard]] static Time passed_at() {
     notice();
-    if (!is_registered_ && !is_registered_.exchange(true)) (void)std::atexit(begin);
+    if (!is_registered_ && !is_registered_.exchange(true)) system::ExitFunctions::add(begin);
     return has_begun() ? passed_at_.load() : Time::min();
   }
   /// Sleeps until that time. Throws Failure if the lock object that the thread is Asking for is destroyed meanwhile.
@@ -155,7 +156,7 @@ class ProgramEnd {
   static void notice() noexcept {
     struct Notice : Pinned {
       ~Notice() {
-        if (system::is_main_thread()) (void)std::atexit(begin);
+        if (system::is_main_thread()) system::ExitFunctions::add(begin);
       }
     };
     thread_local const Notice of_thread;

@@ -6,7 +6,6 @@
 #ifdef _WIN32  // without <windows.h>, whose macros would reach every user
 #include <process.h>
 
-#include <cstdlib>
 #include <random>
 #else
 #include <fcntl.h>
@@ -31,7 +30,9 @@
 #include <csignal>
 #include <cstddef>
 #include <cstdint>
+#include <cstdlib>
 #include <ctime>
+#include <mutex>
 #include <string>
 #include <system_error>
 #include <thread>
@@ -131,6 +132,23 @@ inline int at_fork_in_child(void (*function)()) noexcept {
   return ::pthread_atfork(nullptr, nullptr, function);
 #endif
 }
+
+/// The functions that exit() calls. The C library guards them with a mutex that a forked child inherits as it is. So fork() waits
+/// while a thread adds one: otherwise the child would hang in its own exit(), or its first lock().
+class ExitFunctions {
+ public:
+  static void add(void (*function)()) noexcept {
+    const std::lock_guard guard{mutex_};
+    (void)std::atexit(function);
+  }
+
+ private:
+  static inline std::mutex mutex_;
+#ifndef _WIN32
+  static inline const int registered_ =
+      ::pthread_atfork([] { mutex_.lock(); }, [] { mutex_.unlock(); }, [] { mutex_.unlock(); });
+#endif
+};
 
 }  // namespace redis_lock::detail::system
 

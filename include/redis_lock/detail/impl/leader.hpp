@@ -208,7 +208,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     } const term{*this};
     const std::stop_callback on_loss{lock_.lost_token(), [this] { end_round(); }};
     // Behind all that the connection needs: what is static is destroyed in reverse order.
-    if (!std::exchange(minds_exit_, true)) (void)std::atexit([] { release_at_exit(); });
+    if (!std::exchange(minds_exit_, true))
+      detail::system::ExitFunctions::add([] { release_at_exit(); });
     function_(round_.get_token(), lock_.fencing_token());
   }
 

@@ -90,7 +90,7 @@ class OpensslUse : Pinned {
   static void mind_exit() {
     static std::atomic<bool> minds{false};
     if (minds.exchange(true)) return;
-    (void)std::atexit([] {
+    system::ExitFunctions::add([] {
       for (int i = 0; i < 300 && threads_ > 0; ++i)
         std::this_thread::sleep_for(std::chrono::milliseconds{10});
     });
