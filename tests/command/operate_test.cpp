@@ -337,37 +337,29 @@ TEST(ClientLines, TellWhoIsBlocked) {
 
 class WaitersOfScripts : public CommandTest, public ::testing::WithParamInterface<const char*> {
  protected:
-  /// Blocks on a signal until the server is watched.
-  void block_until_watched(Redis& client) {
-    while (!is_watched()) client.command("BLPOP", "lock-signal:a", "0.05");
-  }
-  [[nodiscard]] bool is_watched() const {
-    Redis own{server.uri()};
-    return own.command("CLIENT", "LIST").text.find("cmd=monitor") != std::string::npos;
+  /// Holds the name, and has a client wait for it. When that is called, the server runs the commands, however slow the test is.
+  [[nodiscard]] Context waiter_for(const std::string& lock, const std::string& commands) {
+    redis.command("SET", "lock:" + lock, "somebody");
+    auto client = connect_hiredis(server.endpoint());
+    const auto all = "BLPOP lock-signal:" + lock + " 20\r\n" + commands;
+    EXPECT_EQ(::write(client->fd, all.data(), all.size()), static_cast<ssize_t>(all.size()));
+    return client;
   }
 };
 
 /// Over a Unix socket, a waiter is known by its attempts: if they are not, it counts as several, and others are left out.
 TEST_P(WaitersOfScripts, AttemptsTellOneWaiterFromSeveral) {
-  auto eager = std::async(std::launch::async, [this] {
-    Redis client{server.uri()};
-    block_until_watched(client);
-    for (const char* const time : {"0.01", "0.01", "0.01", "20"}) {
-      client.command("EVALSHA", GetParam(), "2", "lock:a", "lock-signal:a", "its-id", "30000");
-      client.command("BLPOP", "lock-signal:a", time);
-    }
-  });
-  auto calm = std::async(std::launch::async, [this] {
-    Redis client{server.uri()};
-    (void)eventually([this] { return is_watched(); });
-    client.command("BLPOP", "lock-signal:b", "20");
-  });
-  ASSERT_TRUE(gets_waiters());
+  std::string attempts;
+  for (const char* const time : {"0.01", "0.01", "0.01", "20"}) {
+    attempts += "EVALSHA " + std::string{GetParam()} + " 2 lock:a lock-signal:a its-id 30000\r\n";
+    attempts += "BLPOP lock-signal:a " + std::string{time} + "\r\n";
+  }
+  const auto eager = waiter_for("a", attempts),
+             calm = waiter_for("b", "BLPOP lock-signal:b 20\r\n");
+  ASSERT_TRUE(gets_waiters(2));
   std::string why;
   const auto waiters =
       redis_lock_command::count_waiters({redis_lock::Endpoint::parse(server.uri())}, why);
-  redis.command("RPUSH", "lock-signal:a", "1");
-  redis.command("RPUSH", "lock-signal:b", "1");
   ASSERT_TRUE(waiters) << why;
   using redis_lock::LockKind;
   const redis_lock_command::Waiters one_each{{{LockKind::lock, "a"}, 1},
@@ -378,8 +370,9 @@ TEST_P(WaitersOfScripts, AttemptsTellOneWaiterFromSeveral) {
 INSTANTIATE_TEST_SUITE_P(
     , WaitersOfScripts,
     ::testing::Values(
-        "26c07ea1f99f63123487a66bdd6fd7c50008d3a9",    // of call_once() and Cache
-        "802b9ae845ee124fe41323d82db0dd13fa223f42",    // with fencing
+        "26c07ea1f99f63123487a66bdd6fd7c50008d3a9",  // of call_once() and Cache
+        "802b9ae845ee124fe41323d82db0dd13fa223f42",  // with fencing
+        "d0283cd6ae6bba917a21a1be424a7434cf05b497",  // a permit or a reader, of an earlier version
         "5a52b7e34318fce290f227ab99399e1515ae27de"));  // with fencing, of an earlier version
 
 }  // namespace

@@ -45,7 +45,7 @@ constexpr std::array attempts{
     // Of earlier versions, which may still run: in turn, without and with fencing, a permit or a reader, and a writer.
     std::string_view{"ddef7a8e8ae148ba164e4895d0d94885f2fa2540"},
     std::string_view{"5791df40bc2b025a1d3118c5052596ec02a6a2b1"},
-    std::string_view{"b053f9b7fc6bcee1c8709f09a879f8b08a68d19b"},
+    std::string_view{"d0283cd6ae6bba917a21a1be424a7434cf05b497"},
     std::string_view{"22b1070aad323be172c86884d101538694770e2d"},
     std::string_view{"5a52b7e34318fce290f227ab99399e1515ae27de"},
     std::string_view{"b53d4f46add9d71156e0542a24f5ee9e99e0000a"},
