@@ -230,8 +230,8 @@ class Proxy : public Service {
       link.held_until = Clock::time_point::max();
     }
     if (!link.gone && !receive(link.client, link.requests)) {
-      link.gone = link.held;
-      link.lost = !link.held;
+      link.gone = link.held || !link.to_server.empty();  // it may have been delivered just now
+      link.lost = !link.gone;
       if (link.lost) return;
     }
     forward_requests(link);
