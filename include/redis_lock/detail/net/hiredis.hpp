@@ -442,7 +442,7 @@ inline void poison(redisContext& context) noexcept {
   auto& reader = *context.reader;
   reader.err = context.err;
   std::copy_n(context.errstr, sizeof reader.errstr, reader.errstr);
-  reader.reply = nullptr;
+  if (!is_at_push(context)) reader.reply = nullptr;  // hiredis frees a part of a push message
 }
 
 /// Names a borrowed connection, with its server if hiredis knows it.
