@@ -161,6 +161,18 @@ TEST_F(QuorumFault, OfPersistedEmptiedAndFrozenNodesEndsTheMajority) {
   EXPECT_FALSE(first.owns_lock()) << "two certain holders";
 }
 
+TEST_F(QuorumFault, OfAFlushedScriptLeavesNoKeyOnALateNode) {
+  const auto patient = nodes.clients();
+  QuorumLock lock{patient, name, leased_for(60s)}, next{patient, "next"};
+  ASSERT_TRUE(nodes.lock_on_all(lock, key));
+  nodes.command("SCRIPT", "FLUSH");
+  nodes.server(2).pause();
+  lock.unlock();
+  nodes.server(2).resume();
+  next.lock();  // reads the reply to the release
+  EXPECT_TRUE(eventually([&] { return nodes.values(key) == std::vector<std::string>(3); }));
+}
+
 TEST_F(QuorumFault, ThatRefusesTheLastReleaseIsAskedAgain) {
   const auto calls = [&](std::size_t i) {
     return nodes.redis(i).calls_of("eval") + nodes.redis(i).calls_of("evalsha");

@@ -29,12 +29,12 @@ struct QuorumLease : Lease {
     return is_lost() ? Event::Kind::lost : Event::Kind::released;
   }
 
-  /// Returns what to release for this id. As a rule, all nodes have the same.
-  [[nodiscard]] std::shared_ptr<const Claim> claim_of(const std::string& its_id) {
+  /// Makes the release that a node is asked for. As a rule, all nodes have the same id.
+  [[nodiscard]] ReleasePtr release_of(const NodeRequest& request) {
     const auto until = nodes.phase() == NodeLeases::Phase::released ? kept_until : Time::min();
-    if (!claim || claim->id != its_id || claim->kept_until != until)
-      claim = std::make_shared<const Claim>(Claim{keys, its_id, signal_expire, until});
-    return claim;
+    if (!claim || claim->id != request.id || claim->kept_until != until)
+      claim = std::make_shared<const Claim>(Claim{keys, request.id, signal_expire, until});
+    return std::make_unique<Release>(claim, after(request.sent, request.lease));
   }
 
   /// Used by the call that acquires or releases the lock; in between, guarded by the mutex of the QuorumKeeper.
@@ -76,13 +76,12 @@ class NodeLine {
   /// Asks for what the lease needs next. Only a release needs no connection.
   void ask(const QuorumLeasePtr& lease, Time now) {
     auto request = lease->nodes.next(index_, now);
-    ReleasePtr release;
-    if (request.kind == Kind::release) {
-      release = std::make_unique<Release>(lease->claim_of(request.id), after(now, request.lease));
-      if (!connection_) return node.deliver(std::move(release));
-    }
+    auto release = request.kind == Kind::release ? lease->release_of(request) : nullptr;
+    if (!connection_) return node.deliver(std::move(release));
     const bool ends_wait = release && waits();
-    asked_.push_back({lease, std::move(request), std::move(release)});
+    // A caller of unlock() stays to send the text of the script, should the server not know it.
+    const bool by_digest = !wake_ && lease->nodes.phase() == NodeLeases::Phase::released;
+    asked_.push_back({lease, std::move(request), std::move(release), by_digest});
     ++unsent_;
     if (is_silent_) lease->nodes.silent(index_);
     if (!ends_wait) return;
@@ -94,7 +93,7 @@ class NodeLine {
   /// Returns whether it may still come; if it `is_hurried`, soon.
   [[nodiscard]] bool ask(const Commands& question, Request kind, Time now, bool is_hurried) {
     if (asked_.empty() && !reply && failures_ < 2 && connect(now) == Link::open) {
-      asked_.push_back({nullptr, {Kind::none, {}, now}, nullptr, kind, &question});
+      asked_.push_back({nullptr, {Kind::none, {}, now}, nullptr, false, kind, &question});
       ++unsent_;
     }
     if (connection_) return !asked_.empty() && !(is_hurried && is_silent_);
@@ -151,6 +150,8 @@ class NodeLine {
       if (++first.received > 1) nudge_.hurry(now);  // a BLPOP has ended
       if (first.received == first.count) accept(now);
     }
+    // Sends the releases of earlier users again whose script the server did not know.
+    if (!connection_->owes() && asked_.empty()) connection_->receive_owed();
   } catch (const Failure& why) {
     lose(why);
   }
@@ -192,6 +193,7 @@ class NodeLine {
     QuorumLeasePtr lease;  // null for a question
     NodeRequest request;
     ReleasePtr release;  // until it is sent
+    bool by_digest = false;
     Request kind = Request::release;
     const Commands* question = nullptr;
     std::size_t count = 0, received = 0;  // of its replies
@@ -237,7 +239,7 @@ class NodeLine {
     if (asked.question) {
       commands_.add_again(*asked.question, 0);
     } else if (asked.release) {
-      add_call(commands_, asked.release->call(), false);
+      add_call(commands_, asked.release->call(), asked.by_digest);
     } else if (asked.request.kind == Kind::extend) {
       asked.kind = Request::extend;
       const auto expire = std::to_string(asked.request.lease.count());
@@ -286,6 +288,11 @@ class NodeLine {
     is_silent_ = false;
     failure.reset();
     failures_ = 0;
+    if (done.by_digest && replies_.front().is_error("NOSCRIPT")) {
+      asked_.push_back({done.lease, done.request, done.lease->release_of(done.request)});
+      ++unsent_;
+      return;
+    }
     try {
       const auto answer = answer_to(done);
       if (done.kind == Request::look && done.lease) health.worked(Request::vote);
