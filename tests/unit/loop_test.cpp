@@ -1,12 +1,9 @@
 #include <atomic>
 #include <chrono>
-#include <cstdint>
 #include <functional>
 #include <memory>
 #include <thread>
-#include <vector>
 
-#include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
 #include <redis_lock/detail/base/gate.hpp>
@@ -20,55 +17,9 @@ namespace {
 
 using redis_lock::detail::Gate;
 using redis_lock::detail::Loop;
-using redis_lock::detail::milliseconds;
 using redis_lock::detail::never;
-using redis_lock::detail::SocketSet;
 using redis_lock::detail::Threads;
 using redis_lock::detail::Time;
-using ::testing::ElementsAre;
-using ::testing::IsEmpty;
-
-class SocketSets : public ::testing::TestWithParam<bool> {
- protected:
-  [[nodiscard]] std::vector<std::uint64_t> wait(milliseconds time) {
-    std::vector<std::uint64_t> ready;
-    sockets.wait(time, ready);
-    return ready;
-  }
-  SocketSet sockets{GetParam()};
-  SocketPair first, second;
-};
-INSTANTIATE_TEST_SUITE_P(, SocketSets, ::testing::Bool(),
-                         [](const auto& test) { return test.param ? "ByEpoll" : "ByPoll"; });
-
-TEST_P(SocketSets, ReportWhatCanBeReadOrWritten) {
-  ASSERT_EQ(sockets.add(first.ours(), 1, false, false), 0);
-  ASSERT_EQ(sockets.add(second.ours(), 2, true, false), 0);
-  EXPECT_THAT(wait(1s), ElementsAre(2));
-  sockets.remove(second.ours(), false);
-  EXPECT_THAT(wait(1ms), IsEmpty());
-  first.peer_says("x");
-  EXPECT_THAT(wait(1s), ElementsAre(1));
-  EXPECT_THAT(wait(1s), ElementsAre(1));
-  sockets.remove(first.ours(), false);
-  EXPECT_THAT(wait(1ms), IsEmpty());
-}
-
-TEST_P(SocketSets, ReportASocketOnce) {
-  first.peer_says("x");
-  for (const std::uint64_t number : {std::uint64_t{1}, std::uint64_t{2}}) {
-    ASSERT_EQ(sockets.add(first.ours(), number, false, true), 0);
-    EXPECT_THAT(wait(1s), ElementsAre(number));
-    sockets.remove(first.ours(), true);
-    EXPECT_THAT(wait(1ms), IsEmpty());
-  }
-}
-
-TEST_P(SocketSets, WaitWithoutSockets) {
-  const Stopwatch watch;
-  EXPECT_THAT(wait(50ms), IsEmpty());
-  EXPECT_GE(watch.elapsed(), 50ms);
-}
 
 /// Counts its steps, and does in each what the test wants.
 struct Job final : Loop::Job {
@@ -83,7 +34,7 @@ struct Job final : Loop::Job {
 
 class ALoop : public ::testing::Test {
  protected:
-  ALoop() {
+  explicit ALoop(bool may_use_epoll = true) : loop(std::make_shared<Loop>(threads, may_use_epoll)) {
     loop->start();
     loop->add(job);
   }
@@ -93,12 +44,53 @@ class ALoop : public ::testing::Test {
   }
 
   const std::shared_ptr<Threads> threads = std::make_shared<Threads>();
-  const std::shared_ptr<Loop> loop = std::make_shared<Loop>(threads);
+  const std::shared_ptr<Loop> loop;
   const std::shared_ptr<Job> job = std::make_shared<Job>();
   SocketPair sockets;
 };
 
-TEST_F(ALoop, CallsAJobForItsSocketTimeOrCaller) {
+class ALoopWithSockets : public ALoop, public ::testing::WithParamInterface<bool> {
+ protected:
+  ALoopWithSockets() : ALoop(GetParam()) {}
+
+  /// Returns the steps of the job when the loop has waited for its sockets once more.
+  [[nodiscard]] int steps_behind_a_look() {
+    const SocketPair others;
+    const auto other = std::make_shared<Job>();
+    others.peer_says("x");
+    loop->add(other);
+    loop->wait_for(*other, {{others.ours(), POLLIN, 0}}, never);
+    EXPECT_TRUE(eventually([&] { return other->steps == 1; }));
+    loop->end(*other);
+    return job->steps;
+  }
+};
+INSTANTIATE_TEST_SUITE_P(, ALoopWithSockets, ::testing::Bool(),
+                         [](const auto& test) { return test.param ? "ByEpoll" : "ByPoll"; });
+
+TEST_P(ALoopWithSockets, CallsAJobThatCanWrite) {
+  loop->wait_for(*job, {{sockets.ours(), POLLOUT, 0}}, never);
+  EXPECT_TRUE(eventually([this] { return job->steps == 1; }));
+}
+
+TEST_P(ALoopWithSockets, CallsAJobOnceForEachWait) {
+  sockets.peer_says("x");
+  for (const int steps : {1, 2}) {
+    loop->wait_for(*job, {{sockets.ours(), POLLIN, 0}}, never);
+    ASSERT_TRUE(eventually([&] { return job->steps == steps; }));
+    EXPECT_EQ(steps_behind_a_look(), steps);
+  }
+}
+
+TEST_P(ALoopWithSockets, CallsNoJobForAForgottenSocket) {
+  loop->wait_for(*job, {{sockets.ours(), POLLIN, 0}}, never);
+  loop->forget_sockets_of(*job);
+  EXPECT_EQ(steps_behind_a_look(), 0);  // a poll() that began earlier still has the socket
+  sockets.peer_says("x");
+  EXPECT_EQ(steps_behind_a_look(), 0);
+}
+
+TEST_P(ALoopWithSockets, CallsAJobForItsSocketTimeOrCaller) {
   job->step = [this] { loop->forget_sockets_of(*job); };
   loop->wait_for(*job, {{sockets.ours(), POLLIN, 0}}, never);
   EXPECT_EQ(job->steps, 0);
@@ -112,7 +104,7 @@ TEST_F(ALoop, CallsAJobForItsSocketTimeOrCaller) {
   EXPECT_TRUE(eventually([this] { return job->steps == 3; }));
 }
 
-TEST_F(ALoop, CallsAJobForAnyOfItsSockets) {
+TEST_P(ALoopWithSockets, CallsAJobForAnyOfItsSockets) {
   SocketPair others;
   job->step = [this] { loop->forget_sockets_of(*job); };
   for (int i = 0; i < 2; ++i) {

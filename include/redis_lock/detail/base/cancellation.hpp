@@ -56,12 +56,7 @@ class Cancellation {
                             Time look_at = never) const {
       const auto end = deadline.next_look();
       if ((end != never && Time::clock::now() >= end) || (by_ && by_->requested())) return false;
-      look_at = std::min(look_at, end);
-      if (look_at == never) {
-        wake.wait(guard);
-      } else {
-        wake.wait_until(guard, waitable(look_at));
-      }
+      wait_until(wake, guard, std::min(look_at, end));
       return true;
     }
 
@@ -204,12 +199,10 @@ class WaitList : Pinned {
 
   /// Ends all members, first those that a callback of another one may wait for. None can be added any more.
   void end_all() noexcept {
-    std::map<const Member*, std::weak_ptr<Member>> all;
-    {
-      const std::lock_guard guard{mutex_};
-      has_ended_ = true;
-      all.swap(members_);
-    }
+    std::unique_lock guard{mutex_};
+    has_ended_ = true;
+    const auto all = std::exchange(members_, {});
+    guard.unlock();
     for (const auto& [address, each] : all) {
       if (const auto member = each.lock()) member->end();
     }

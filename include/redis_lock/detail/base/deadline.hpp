@@ -5,7 +5,9 @@
 #include <algorithm>
 #include <atomic>
 #include <chrono>
+#include <condition_variable>
 #include <functional>
+#include <mutex>
 
 #include <redis_lock/detail/base/system.hpp>
 
@@ -70,6 +72,13 @@ template <class Rep, class Period>
 /// another. The two ends of Time would overflow.
 [[nodiscard]] inline Time waitable(Time time) {
   return std::clamp(time, Time{}, Time{2 * longest});
+}
+
+/// Waits to be woken, or until `time`, which may be `never`.
+inline void wait_until(std::condition_variable& wake, std::unique_lock<std::mutex>& guard,
+                       Time time) {
+  if (time == never) return wake.wait(guard);
+  wake.wait_until(guard, waitable(time));
 }
 
 /// Returns when the library's clock will show what `Clock` shows at `deadline`, as far as can be known now; Time::min() if

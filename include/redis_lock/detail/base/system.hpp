@@ -40,6 +40,94 @@
 #include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 
+namespace redis_lock::detail {
+
+#ifdef _WIN32
+
+/// Windows has neither pthread_cancel() nor signals: nothing need be kept away.
+class NothingToBlock : Pinned {
+ public:
+  NothingToBlock() noexcept {
+  }  // not defaulted: the compiler would warn of a variable without a use
+  ~NothingToBlock() {}
+  void take_back() const noexcept {}
+};
+using CancellationPause = NothingToBlock;
+using SignalBlock = NothingToBlock;
+using SigpipeBlock = NothingToBlock;
+
+#else
+
+/// A pause in which pthread_cancel() does not end the calling thread: a request takes effect afterwards. For code
+/// that must not throw, because cancellation unwinds the stack like an exception (pthreads(7),
+/// pthread_setcancelstate(3)).
+class CancellationPause : Pinned {
+ public:
+  CancellationPause() noexcept { ::pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before_); }
+  ~CancellationPause() { ::pthread_setcancelstate(before_, nullptr); }
+
+ private:
+  int before_ = PTHREAD_CANCEL_ENABLE;
+};
+
+/// A block, on this thread, of all signals but those that a thread raises by its own fault: while these are blocked, the
+/// system ends the process without a call of the handler (sigprocmask(2)). A thread that is started meanwhile inherits it.
+class SignalBlock : Pinned {
+ public:
+  SignalBlock() noexcept {
+    sigset_t all;
+    sigfillset(&all);
+    for (const int fault : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGSYS})
+      sigdelset(&all, fault);
+    ::pthread_sigmask(SIG_SETMASK, &all, &before_);
+  }
+  ~SignalBlock() { ::pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
+
+ private:
+  sigset_t before_{};
+};
+
+/// A block of SIGPIPE on this thread for the time of a write. hiredis writes without MSG_NOSIGNAL, so a write to a
+/// connection that the peer has closed raises the signal. The mask is put back as it was, and no handler of the
+/// application is called.
+class SigpipeBlock : Pinned {
+ public:
+  SigpipeBlock() {
+    sigemptyset(&sigpipe_);
+    sigaddset(&sigpipe_, SIGPIPE);
+    ::pthread_sigmask(SIG_BLOCK, &sigpipe_, &before_);
+    was_pending_ = sigismember(&before_, SIGPIPE) == 1 && is_pending();
+  }
+  ~SigpipeBlock() { ::pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
+
+  /// Takes back the signal that a write raised. Call it after a write that failed.
+  void take_back() const {
+    if (was_pending_) return;
+#if defined(__APPLE__) || defined(__OpenBSD__)  // without sigtimedwait()
+    int taken = 0;
+    if (is_pending()) ::sigwait(&sigpipe_, &taken);
+#else
+    const timespec at_once{};
+    while (::sigtimedwait(&sigpipe_, nullptr, &at_once) == -1 && errno == EINTR) {
+    }
+#endif
+  }
+
+ private:
+  [[nodiscard]] static bool is_pending() noexcept {
+    sigset_t pending;
+    sigpending(&pending);
+    return sigismember(&pending, SIGPIPE) == 1;
+  }
+
+  sigset_t sigpipe_{}, before_{};
+  bool was_pending_ = false;
+};
+
+#endif
+
+}  // namespace redis_lock::detail
+
 namespace redis_lock::detail::system {
 
 /// Returns 128 random bits from the system. Throws std::system_error if it has none.
@@ -150,99 +238,13 @@ class ExitFunctions {
 #endif
 };
 
-}  // namespace redis_lock::detail::system
-
-namespace redis_lock::detail {
-
 #ifdef _WIN32
 
-/// Windows has neither pthread_cancel() nor signals: nothing need be kept away.
-class NothingToBlock : Pinned {
- public:
-  NothingToBlock() noexcept {
-  }  // not defaulted: the compiler would warn of a variable without a use
-  ~NothingToBlock() {}
-  void take_back() const noexcept {}
-};
-using CancellationPause = NothingToBlock;
-using SignalBlock = NothingToBlock;
-using SigpipeBlock = NothingToBlock;
+using StandardStreamGuard = NothingToBlock;
+[[nodiscard]] inline std::string read_beginning(const std::string&) { return {}; }
 
 #else
 
-/// A pause in which pthread_cancel() does not end the calling thread: a request takes effect afterwards. For code
-/// that must not throw, because cancellation unwinds the stack like an exception (pthreads(7),
-/// pthread_setcancelstate(3)).
-class CancellationPause : Pinned {
- public:
-  CancellationPause() noexcept { ::pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before_); }
-  ~CancellationPause() { ::pthread_setcancelstate(before_, nullptr); }
-
- private:
-  int before_ = PTHREAD_CANCEL_ENABLE;
-};
-
-/// A block, on this thread, of all signals but those that a thread raises by its own fault: while these are blocked, the
-/// system ends the process without a call of the handler (sigprocmask(2)). A thread that is started meanwhile inherits it.
-class SignalBlock : Pinned {
- public:
-  SignalBlock() noexcept {
-    sigset_t all;
-    sigfillset(&all);
-    for (const int fault : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGSYS})
-      sigdelset(&all, fault);
-    ::pthread_sigmask(SIG_SETMASK, &all, &before_);
-  }
-  ~SignalBlock() { ::pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
-
- private:
-  sigset_t before_{};
-};
-
-/// A block of SIGPIPE on this thread for the time of a write. hiredis writes without MSG_NOSIGNAL, so a write to a
-/// connection that the peer has closed raises the signal. The mask is put back as it was, and no handler of the
-/// application is called.
-class SigpipeBlock : Pinned {
- public:
-  SigpipeBlock() {
-    sigemptyset(&sigpipe_);
-    sigaddset(&sigpipe_, SIGPIPE);
-    ::pthread_sigmask(SIG_BLOCK, &sigpipe_, &before_);
-    was_pending_ = sigismember(&before_, SIGPIPE) == 1 && is_pending();
-  }
-  ~SigpipeBlock() { ::pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
-
-  /// Takes back the signal that a write raised. Call it after a write that failed.
-  void take_back() const {
-    if (was_pending_) return;
-#if defined(__APPLE__) || defined(__OpenBSD__)  // without sigtimedwait()
-    int taken = 0;
-    if (is_pending()) ::sigwait(&sigpipe_, &taken);
-#else
-    const timespec at_once{};
-    while (::sigtimedwait(&sigpipe_, nullptr, &at_once) == -1 && errno == EINTR) {
-    }
-#endif
-  }
-
- private:
-  [[nodiscard]] static bool is_pending() noexcept {
-    sigset_t pending;
-    sigpending(&pending);
-    return sigismember(&pending, SIGPIPE) == 1;
-  }
-
-  sigset_t sigpipe_{}, before_{};
-  bool was_pending_ = false;
-};
-
-#endif
-
-}  // namespace redis_lock::detail
-
-namespace redis_lock::detail::system {
-
-#ifndef _WIN32
 /// Gives a descriptor a number above those of the standard streams, if a program that has closed them let it take one:
 /// otherwise the server would get what the program prints. Returns the new number; -1 with an errno if there is none.
 [[nodiscard]] inline int above_standard_streams(int descriptor) noexcept {
@@ -254,16 +256,10 @@ namespace redis_lock::detail::system {
   errno = error;
   return higher;
 }
-#endif
 
 /// Keeps the numbers of closed standard streams from what other libraries open while it lives: getaddrinfo(), OpenSSL. As
 /// before, writing to them fails.
 class StandardStreamGuard : Pinned {
-#ifdef _WIN32
- public:
-  StandardStreamGuard() noexcept {}
-  ~StandardStreamGuard() {}
-#else
  public:
   StandardStreamGuard() noexcept {
     ++guards_;
@@ -295,22 +291,18 @@ class StandardStreamGuard : Pinned {
   static inline const int registered_ = at_fork_in_child([] {
     if (guards_.exchange(0) > 0) give_back();
   });
-#endif
 };
 
 /// Returns the beginning of a file of the kernel; empty if it cannot be read.
 [[nodiscard]] inline std::string read_beginning(const std::string& path) {
-#ifdef _WIN32
-  (void)path;
-  return {};
-#else
   const int file = above_standard_streams(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   if (file < 0) return {};
   std::array<char, 4096> bytes;
   const auto count = ::read(file, bytes.data(), bytes.size());
   ::close(file);
   return count > 0 ? std::string(bytes.data(), static_cast<std::size_t>(count)) : std::string{};
-#endif
 }
+
+#endif
 
 }  // namespace redis_lock::detail::system

@@ -362,22 +362,18 @@ class Epoll : Pinned {
   }
   [[nodiscard]] bool is_open() const noexcept { return set_ != no_socket; }
 
-  /// Makes wait() report a socket when it can be read, or also written; if `once`, only the first time. Returns 0, or an
-  /// errno. A socket that was reported once costs less than a new one.
-  [[nodiscard]] int add(Socket socket, std::uint64_t number, bool for_writing,
-                        bool once) const noexcept {
+  /// Makes wait() report a socket when it can be read, or also written if it has POLLOUT; if `once`, only the first time.
+  /// Returns 0, or an errno. A socket that was reported once costs less than a new one.
+  [[nodiscard]] int add(const pollfd& socket, std::uint64_t number, bool once) const noexcept {
     epoll_event event{};
     event.events = EPOLLIN;
-    if (for_writing) event.events |= EPOLLOUT;
+    if ((socket.events & POLLOUT) != 0) event.events |= EPOLLOUT;
     if (once) event.events |= EPOLLONESHOT;
     event.data.u64 = number;
-    if (::epoll_ctl(set_, EPOLL_CTL_MOD, socket, &event) == 0) return 0;
-    return ::epoll_ctl(set_, EPOLL_CTL_ADD, socket, &event) == 0 ? 0 : errno;
+    if (::epoll_ctl(set_, EPOLL_CTL_MOD, socket.fd, &event) == 0) return 0;
+    return ::epoll_ctl(set_, EPOLL_CTL_ADD, socket.fd, &event) == 0 ? 0 : errno;
   }
-  void remove(Socket socket) const noexcept {
-    epoll_event ignored{};
-    ::epoll_ctl(set_, EPOLL_CTL_DEL, socket, &ignored);
-  }
+  void remove(Socket socket) const noexcept { ::epoll_ctl(set_, EPOLL_CTL_DEL, socket, nullptr); }
   /// Waits for `timeout` milliseconds at most, -1 for ever, and adds the numbers of sockets that are ready.
   void wait(int timeout, std::vector<std::uint64_t>& ready) const {
     std::array<epoll_event, 64> events;
@@ -393,7 +389,7 @@ class Epoll : Pinned {
   const Socket set_;
 #else
   [[nodiscard]] static bool is_open() noexcept { return false; }
-  [[nodiscard]] static int add(Socket, std::uint64_t, bool, bool) noexcept { return 0; }
+  [[nodiscard]] static int add(const pollfd&, std::uint64_t, bool) noexcept { return 0; }
   static void remove(Socket) noexcept {}
   static void wait(int, std::vector<std::uint64_t>&) noexcept {}
 #endif

@@ -114,11 +114,11 @@ class ThreadMark {
   }
 }
 
-/// Waits for the end of `thread`. If that is the calling thread, detaches it instead.
+/// Waits for the end of `thread`, if there is one. If that is the calling thread, detaches it instead.
 inline void join_or_detach(std::thread& thread) {
   if (thread.get_id() == std::this_thread::get_id()) {
     thread.detach();
-  } else {
+  } else if (thread.joinable()) {
     thread.join();
   }
 }
@@ -172,9 +172,7 @@ class ProcessStates : Pinned {
   /// Keeps inherited state reachable, so that a leak checker in the child does not report it.
   static void keep(OfProcess* inherited) {
     static std::atomic<OfProcess*> kept{nullptr};
-    inherited->next_kept = kept.load();
-    while (!kept.compare_exchange_weak(inherited->next_kept, inherited)) {
-    }
+    inherited->next_kept = kept.exchange(inherited);
   }
 
   const Make make_;

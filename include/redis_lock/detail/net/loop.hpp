@@ -14,6 +14,7 @@
 #include <memory>
 #include <mutex>
 #include <new>
+#include <optional>
 #include <set>
 #include <thread>
 #include <utility>
@@ -28,61 +29,6 @@
 #include <redis_lock/error.hpp>
 
 namespace redis_lock::detail {
-
-/// Sockets that one thread waits for, each with a number. Uses epoll if there is one, and otherwise poll(). Safe to share
-/// between threads.
-class SocketSet : Pinned {
- public:
-  explicit SocketSet(bool may_use_epoll = true) : uses_epoll_(may_use_epoll && epoll_.is_open()) {}
-
-  /// Returns whether a wait() that has begun notices changes.
-  [[nodiscard]] bool uses_epoll() const noexcept { return uses_epoll_; }
-
-  /// Adds a socket that wait() reports when it can be read, or also written. If it is reported `once`, it must be removed
-  /// then. Returns 0, or the errno of a system that has no room for it.
-  [[nodiscard]] int add(system::Socket socket, std::uint64_t number, bool for_writing, bool once) {
-    if (uses_epoll_) return epoll_.add(socket, number, for_writing, once);
-    const auto events = static_cast<short>(for_writing ? POLLIN | POLLOUT : POLLIN);
-    const std::lock_guard guard{mutex_};
-    numbers_.reserve(numbers_.size() + 1);
-    polled_.push_back({socket, events, 0});
-    numbers_.push_back(number);
-    return 0;
-  }
-  /// Removes a socket. Call it before the socket is closed: a child of fork() may keep that open. With epoll, it costs
-  /// nothing if the socket `was_reported` once.
-  void remove(system::Socket socket, bool was_reported) noexcept {
-    if (uses_epoll_) return was_reported ? void() : epoll_.remove(socket);
-    const std::lock_guard guard{mutex_};
-    const auto found = std::find_if(polled_.begin(), polled_.end(),
-                                    [&](const pollfd& each) { return each.fd == socket; });
-    if (found == polled_.end()) return;
-    numbers_.erase(numbers_.begin() + (found - polled_.begin()));
-    polled_.erase(found);
-  }
-
-  /// Waits for `time` at most, and adds the numbers of sockets that are ready.
-  void wait(milliseconds time, std::vector<std::uint64_t>& ready) {
-    const auto timeout =
-        static_cast<int>(std::min<milliseconds>(time, std::chrono::hours{1}).count());
-    if (uses_epoll_) return epoll_.wait(timeout, ready);
-    std::unique_lock guard{mutex_};
-    auto polled = polled_;
-    const auto numbers = numbers_;
-    guard.unlock();
-    if (system::poll(polled.data(), polled.size(), timeout) <= 0) return;
-    for (std::size_t i = 0; i < polled.size(); ++i) {
-      if (polled[i].revents != 0) ready.push_back(numbers[i]);
-    }
-  }
-
- private:
-  const system::Epoll epoll_;
-  const bool uses_epoll_;
-  std::mutex mutex_;  // guards the rest, for poll()
-  std::vector<pollfd> polled_;
-  std::vector<std::uint64_t> numbers_;  // of the sockets in polled_
-};
 
 /// The threads of a Client. One serves its Loop; each of the others has a callback of the application, however long that
 /// takes. They start when they are needed, and end when they have been idle. Between two steps, the thread that serves may
@@ -99,7 +45,6 @@ class Threads : public std::enable_shared_from_this<Threads>, private Pinned {
     virtual void serve() noexcept = 0;
   };
 
-  Threads() = default;
   ~Threads() {
     if (ended_.joinable()) ended_.detach();
   }
@@ -121,15 +66,12 @@ class Threads : public std::enable_shared_from_this<Threads>, private Pinned {
   }
   /// Waits until serve() has returned, which must be about to, unless it has called this.
   void end_service() {
-    std::thread thread;
-    std::shared_ptr<Server> server;  // may end its life with the mutex unlocked
-    {
-      std::unique_lock guard{mutex_};
-      settled_.wait(guard, [this] { return !is_unserved_; });
-      thread.swap(serving_);
-      server.swap(server_);
-    }
-    if (thread.joinable()) join_or_detach(thread);
+    std::unique_lock guard{mutex_};
+    settled_.wait(guard, [this] { return !is_unserved_; });
+    auto thread = std::move(serving_);
+    const auto server = std::move(server_);  // may end its life with the mutex unlocked
+    guard.unlock();
+    join_or_detach(thread);
   }
   /// Returns to the thread that serves whether a step has posted a task that waits for change_places().
   [[nodiscard]] bool has_posted() const noexcept { return has_posted_; }
@@ -189,17 +131,16 @@ class Threads : public std::enable_shared_from_this<Threads>, private Pinned {
   /// Runs what was posted, and ends all threads but the one that serves. If a callback calls this, its thread ends after the
   /// callback.
   void stop() {
-    std::vector<std::thread> all;
-    {
-      std::unique_lock guard{mutex_};
-      stopping_ = true;
-      settled_.wait(guard, [this] { return !is_unserved_; });
-      all.swap(threads_);
-      if (ended_.joinable()) all.push_back(std::move(ended_));
-    }
+    std::unique_lock guard{mutex_};
+    stopping_ = true;
+    settled_.wait(guard, [this] { return !is_unserved_; });
+    auto all = std::exchange(threads_, {});
+    auto ended = std::move(ended_);
+    guard.unlock();
     wake_.notify_all();
     for (auto& thread : all) join_or_detach(thread);
-    std::unique_lock guard{mutex_};  // the only thread may be this one
+    join_or_detach(ended);
+    guard.lock();  // the only thread may be this one
     while (!tasks_.empty()) run_next(guard);
   }
 
@@ -305,14 +246,9 @@ class Threads : public std::enable_shared_from_this<Threads>, private Pinned {
   [[nodiscard]] bool has_task(std::unique_lock<std::mutex>& guard) {
     const auto until = Time::clock::now() + longest_idle;
     while (tasks_.empty() && !is_unserved_) {
-      if (stopping_) return false;
-      if (keeps_thread_ && threads_.size() == 1) {
-        wake_.wait(guard);
-      } else if (Time::clock::now() < until) {
-        wake_.wait_until(guard, waitable(until));
-      } else {
-        return false;
-      }
+      const auto end = keeps_thread_ && threads_.size() == 1 ? never : until;
+      if (stopping_ || Time::clock::now() >= end) return false;
+      wait_until(wake_, guard, end);
     }
     return true;
   }
@@ -329,7 +265,7 @@ class Threads : public std::enable_shared_from_this<Threads>, private Pinned {
     auto before = std::exchange(ended_, std::move(*me));
     threads_.erase(me);
     guard.unlock();
-    if (before.joinable()) before.join();
+    join_or_detach(before);
   }
 
   std::mutex mutex_;  // guards all below
@@ -355,7 +291,6 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   /// Work that goes on in steps. The thread makes one step at a time, with no mutex held.
   class Job : detail::Pinned {
    public:
-    Job() = default;
     virtual ~Job() = default;
     /// Goes on as far as is possible without blocking. Called after call(), when a socket is ready, and when the time has
     /// come; perhaps also without a reason.
@@ -363,19 +298,21 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
 
    protected:
     /// If it `is_urgent`, its steps come before those of others that could go on.
-    explicit Job(bool is_urgent) noexcept : is_urgent_(is_urgent) {}
+    explicit Job(bool is_urgent = false) noexcept : is_urgent_(is_urgent) {}
 
    private:
     friend Loop;
-    const bool is_urgent_ = false;
+    const bool is_urgent_;
     // Guarded by the mutex of the loop.
     std::uint64_t number_ = 0;  // 0: the loop does not know the job
     Time due_ = never;          // when go_on() is to run; Time::min(): at once
     std::vector<pollfd> sockets_;
   };
 
-  explicit Loop(std::shared_ptr<Threads> threads = std::make_shared<Threads>())
-      : threads_(std::move(threads)) {}
+  /// Waits for sockets by epoll if it `may_use_epoll` and the system has that, and otherwise by poll().
+  explicit Loop(std::shared_ptr<Threads> threads = std::make_shared<Threads>(),
+                bool may_use_epoll = true)
+      : threads_(std::move(threads)), may_use_epoll_(may_use_epoll) {}
 
   /// Makes sure that the thread runs. Throws a Failure of errc::no_thread if it cannot be started.
   void start() {
@@ -391,9 +328,8 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
     {
       const std::lock_guard guard{mutex_};
       stopping_ = true;
-      if (wake_up_call_) wake_up_call_->send();
+      wake();
     }
-    wake_.notify_all();
     threads_->end_service();
   }
 
@@ -401,13 +337,9 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   void add(const std::shared_ptr<Job>& job) {
     const std::lock_guard guard{mutex_};
     const auto number = latest_ + 1;
-    due_of(*job).emplace(never, number);
-    try {
-      jobs_.emplace(number, job);
-    } catch (const std::bad_alloc&) {
-      due_of(*job).erase({never, number});
-      throw;
-    }
+    DueJobs entry{{never, number}};  // if there is no memory, nothing has changed
+    jobs_.emplace(number, job);
+    due_of(*job).merge(entry);
     job->number_ = latest_ = number;
     is_in_use_ = true;
   }
@@ -430,10 +362,7 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   }
 
   /// Has the thread call go_on() of the job soon. Needs no memory.
-  void call(Job& job) noexcept {
-    const std::lock_guard guard{mutex_};
-    call_now(job);
-  }
+  void call(Job& job) noexcept { call_at(job, Time::min()); }
   /// Returns what does that on any thread, and nothing once the job is removed.
   [[nodiscard]] std::function<void()> caller_of(const Job& job) {
     const std::lock_guard guard{mutex_};
@@ -442,7 +371,7 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
       if (!loop) return;
       const std::lock_guard its_guard{loop->mutex_};
       const auto found = loop->jobs_.find(number);
-      if (found != loop->jobs_.end()) loop->call_now(*found->second);
+      if (found != loop->jobs_.end()) loop->call_by(*found->second, Time::min());
     };
   }
 
@@ -464,7 +393,7 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   /// Has the thread call go_on() at `due`. Needs no memory.
   void call_at(Job& job, Time due) noexcept {
     const std::lock_guard guard{mutex_};
-    if (job.number_ != 0) call_by(job, due);
+    call_by(job, due);
   }
   /// Makes the thread forget the sockets of the job, before another thread uses or closes them.
   void forget_sockets_of(Job& job) noexcept {
@@ -477,9 +406,11 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   static constexpr milliseconds longest_sleep{1000};
   /// How often the thread looks up if the system has no descriptor that wakes it.
   static constexpr milliseconds between_looks{10};
+  /// How long one wait for sockets takes at most: the system counts it in an int.
+  static constexpr milliseconds longest_wait = std::chrono::hours{1};
   static constexpr std::uint64_t wake_up_number = 0;
 
-  // The functions below need mutex_; only run() locks it.
+  // The functions below need mutex_; only serve() and poll() lock it.
 
   /// Each job once: when it goes on, if nothing happens before.
   using DueJobs = std::set<std::pair<Time, std::uint64_t>>;
@@ -488,17 +419,12 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   }
 
   void wake() noexcept {
-    if (!std::exchange(sleeps_, false)) return;
+    if (std::exchange(wakes_at_, Time::min()) == Time::min()) return;
     sleeps_at_sockets_ ? wake_up_call_->send() : wake_.notify_all();
   }
 
-  void call_now(Job& job) noexcept {
-    if (job.number_ == 0 || job.due_ == Time::min()) return;
-    set_due(job, Time::min());
-    wake();
-  }
   void call_by(Job& job, Time due) noexcept {
-    if (job.due_ == Time::min()) return;  // it looks again at once
+    if (job.number_ == 0 || job.due_ == Time::min()) return;  // removed, or due at once
     set_due(job, due);
     if (due < wakes_at_) wake();
   }
@@ -512,23 +438,25 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   }
 
   void watch(Job& job, const pollfd& socket) {
-    if (!sockets_) {
-      sockets_ = std::make_unique<SocketSet>();
-      wake_up_call_ = std::make_unique<system::WakeUpCall>();
-      const auto descriptor = wake_up_call_->descriptor();
+    if (!wake_up_call_) {
+      if (may_use_epoll_ && !epoll_.emplace().is_open()) epoll_.reset();
+      const auto descriptor = wake_up_call_.emplace().descriptor();
       can_be_woken_ = descriptor != system::no_socket &&
-                      sockets_->add(descriptor, wake_up_number, false, false) == 0;
+                      (!epoll_ || epoll_->add({descriptor, POLLIN, 0}, wake_up_number, false) == 0);
     }
     job.sockets_.reserve(job.sockets_.size() + 1);
-    const int error = sockets_->add(socket.fd, job.number_, (socket.events & POLLOUT) != 0, true);
-    if (error != 0)
+    if (const int error = epoll_ ? epoll_->add(socket, job.number_, true) : 0)
       throw Failure{errc::connection_failed, system::message_of(error), Failure::Kind::transient};
     job.sockets_.push_back(socket);
     ++watched_;
-    if (!sleeps_at_sockets_ || !sockets_->uses_epoll()) wake();
+    if (!sleeps_at_sockets_ || !epoll_) wake();  // only epoll notices a socket while it waits
   }
+  /// Must come before the sockets are closed, because a child of fork() may keep them open. It costs nothing if they
+  /// `were_reported`: epoll reports each only once.
   void forget_sockets(Job& job, bool were_reported = false) noexcept {
-    for (const auto& socket : job.sockets_) sockets_->remove(socket.fd, were_reported);
+    if (epoll_ && !were_reported) {
+      for (const auto& socket : job.sockets_) epoll_->remove(socket.fd);
+    }
     watched_ -= job.sockets_.size();
     job.sockets_.clear();
   }
@@ -588,22 +516,38 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
     sleeps_at_sockets_ = watched_ > 0 || can_be_woken_;
     if (sleeps_at_sockets_ && !can_be_woken_) time = std::min(time, between_looks);
     wakes_at_ = after(now, time);
-    sleeps_ = true;
-    if (!sleeps_at_sockets_) {
-      wakes_at_ == never ? wake_.wait(guard) : (void)wake_.wait_until(guard, waitable(wakes_at_));
-      return;
-    }
+    if (!sleeps_at_sockets_) return wait_until(wake_, guard, wakes_at_);
+    const auto timeout = static_cast<int>(std::min(time, longest_wait).count());
     guard.unlock();
     try {
-      sockets_->wait(time, ready);
+      epoll_ ? epoll_->wait(timeout, ready) : poll(timeout, ready);
     } catch (const std::bad_alloc&) {  // it looks again
     }
     guard.lock();
   }
 
+  /// Waits for `timeout` milliseconds at most without epoll, and adds the numbers of jobs whose sockets are ready.
+  void poll(int timeout, std::vector<std::uint64_t>& ready) {
+    std::vector<pollfd> polled;
+    std::vector<std::uint64_t> numbers;  // one for each in `polled`
+    std::unique_lock guard{mutex_};
+    if (can_be_woken_) polled.push_back({wake_up_call_->descriptor(), POLLIN, 0});
+    numbers.resize(polled.size(), wake_up_number);
+    for (const auto& [number, job] : jobs_) {
+      for (const auto& socket : job->sockets_)
+        polled.push_back({socket.fd, static_cast<short>(socket.events | POLLIN), 0});
+      numbers.resize(polled.size(), number);
+    }
+    guard.unlock();
+    if (system::poll(polled.data(), polled.size(), timeout) <= 0) return;
+    for (std::size_t i = 0; i < polled.size(); ++i) {
+      if (polled[i].revents != 0) ready.push_back(numbers[i]);
+    }
+  }
+
   /// Finds the jobs whose sockets are ready.
   void wake_up(std::vector<std::uint64_t>& ready) noexcept {
-    sleeps_ = false;
+    wakes_at_ = Time::min();
     for (const auto number : ready) {
       if (number == wake_up_number) {
         wake_up_call_->take_back();
@@ -617,21 +561,22 @@ class Loop final : public Threads::Server, public std::enable_shared_from_this<L
   }
 
   const std::shared_ptr<Threads> threads_;
+  const bool may_use_epoll_;
   std::atomic<bool> is_running_{false};  // stays true
   std::mutex mutex_;                     // guards all below
   std::condition_variable wake_, settled_;
   bool stopping_ = false;
   Job* step_ = nullptr;  // that the thread makes now; null: none
   std::thread::id step_by_;
-  std::unique_ptr<SocketSet> sockets_;  // null before the first socket
-  std::unique_ptr<system::WakeUpCall> wake_up_call_;
+  std::optional<system::WakeUpCall> wake_up_call_;  // made for the first socket
+  std::optional<system::Epoll>
+      epoll_;                // made for the first socket; nothing after that: poll() waits
   std::size_t watched_ = 0;  // sockets of jobs
   bool can_be_woken_ = false;
   bool is_in_use_ = false;  // a job came since the latest sleep
-  bool sleeps_ = false;     // and nothing has woken it
   bool sleeps_at_sockets_ = false;
-  Time wakes_at_ = Time::min();
-  std::uint64_t latest_ = 0;  // number of a job
+  Time wakes_at_ = Time::min();  // Time::min(): the thread is awake, or has been woken
+  std::uint64_t latest_ = 0;     // number of a job
   std::map<std::uint64_t, std::shared_ptr<Job>> jobs_;
   DueJobs urgent_, others_;
 };
