@@ -17,6 +17,7 @@
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/protocol.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
@@ -32,7 +33,7 @@ inline constexpr std::array shared_keys{SharedKey{shared_prefix::gate, Keys::Kin
 /// Returns nothing for any other key.
 [[nodiscard]] inline std::optional<SharedKey> shared_key(std::string_view key) {
   for (const auto& each : shared_keys) {
-    if (key.substr(0, each.prefix.size()) == each.prefix) return each;
+    if (begins_with(key, each.prefix)) return each;
   }
   return std::nullopt;
 }
@@ -44,16 +45,11 @@ class LockKeys {
   LockKeys(std::string key_prefix, const std::string& signal_prefix,
            const std::string& fence_prefix, bool is_cluster)
       : prefix_(std::move(key_prefix)),
-        others_{signal_prefix,
-                fence_prefix,
-                "lock-signal:",
-                "lock-fence:",
-                "cache:",
-                "once:",
-                std::string(shared_prefix::fence)},
+        others_{signal_prefix, fence_prefix, "lock-signal:", "lock-fence:", "cache:", "once:"},
         is_cluster_(is_cluster) {
+    others_.emplace_back(shared_prefix::fence);
     require(!prefix_.empty(), "key_prefix must not be empty");
-    for (const auto& fences : {fence_prefix, others_[3], others_[6]}) {
+    for (const auto& fences : {fence_prefix, Options{}.fence_prefix, others_.back()}) {
       require(fences.empty() || !begins_with(prefix_, fences),
               "key_prefix must not begin with the prefix of fencing tokens");
       require(fences.empty() || !begins_with(signal_prefix, fences),
@@ -82,14 +78,14 @@ class LockKeys {
     if (is_cluster_ && !hash_tag(key)) return false;
     if (is_shared_) return shared_key(key).has_value();
     return std::none_of(others_.begin(), others_.end(), [&](const std::string& other) {
-      return other.size() > prefix_.size() && key.compare(0, other.size(), other) == 0;
+      return other.size() > prefix_.size() && begins_with(key, other);
     });
   }
 
  private:
   std::string prefix_;
-  std::array<std::string, 7> others_;
-  bool is_shared_ = false;  // of SharedLock and Semaphore
+  std::vector<std::string> others_;  // prefixes of keys that are no locks
+  bool is_shared_ = false;           // of SharedLock and Semaphore
   bool is_cluster_;
 };
 
@@ -129,47 +125,19 @@ template <class Link>
     if (!signal->empty()) add_signal(commands, *signal, signal_expire);
   }
   for (const auto& reply : link.exchange(commands)) expect_no_error(reply);
-  if (held.kind != Reply::Kind::integer) held.integer = held.is_nil() ? 0 : 1;
-  held.kind = Reply::Kind::integer;
-  held.integer = std::min(held.integer, 1LL);
-  return held;
+  const bool is_freed = keys.is_set() ? held.integer > 0 : !held.is_nil();
+  return {Reply::Kind::integer, is_freed ? 1 : 0};
 }
 
-/// Walks the keys of the locks at the server that has this slot, by SCAN. See walk_locks().
-template <class Look>
-void walk_server(ClientState& client, const char* operation, const LockKeys& locks, Slot server,
-                 std::vector<Elsewhere>& elsewhere, const Look& look) {
-  std::string cursor = "0";
-  do {
-    cursor = client.perform(
-        operation, locks.prefix(), client.limits(server), [&](Connection& connection) {
-          auto [next, keys] = scan(connection, locks.prefix(), cursor);
-          const auto is_other = [&](const std::string& key) { return !locks.may_have(key); };
-          keys.erase(std::remove_if(keys.begin(), keys.end(), is_other), keys.end());
-          if (!keys.empty()) look(connection, keys, elsewhere);
-          return std::move(next);
-        });
-  } while (cursor != "0");
-}
-
-/// Returns whether a slot is being handed over at any of the masters: its keys move one by one, while all name the same
+/// Returns whether a server is handing a slot over, or receiving one: its keys move one by one, while all name the same
 /// owner. Only the two servers know of it. A user who may not ask gets false.
-[[nodiscard]] inline bool has_open_slot(ClientState& client, const char* operation,
-                                        const LockKeys& locks, const SlotMap& places) {
-  if (!client.is_cluster()) return false;
-  const auto servers = places.one_slot_of_each();
-  return std::any_of(servers.begin(), servers.end(), [&](Slot server) {
-    const auto nodes = client.perform(
-        operation, locks.prefix(), client.limits(server), [](Connection& connection) {
-          return ask(connection, Commands{}.add({"CLUSTER", "NODES"}));
-        });
-    // "[77->-<id>]" is a slot that leaves the server, "[93-<-<id>]" one that comes.
-    const auto says = [&](const char* words) { return nodes.text.find(words) != nodes.text.npos; };
-    return !nodes.is_error() && (says("->-") || says("-<-"));
-  });
+[[nodiscard]] inline bool has_open_slot(Connection& connection) {
+  const auto nodes = ask(connection, Commands{}.add({"CLUSTER", "NODES"}));
+  // "[77->-<id>]" is a slot that leaves the server, "[93-<-<id>]" one that comes.
+  return !nodes.is_error() && (says(nodes, "->-") || says(nodes, "-<-"));
 }
 
-/// Walks the keys of the locks at all masters. `look(Connection&, keys, elsewhere)` looks at some at a time, in one
+/// Walks the keys of the locks at all masters, by SCAN. `look(Connection&, keys, elsewhere)` looks at some at a time, in one
 /// exchange, and adds those that have moved to `elsewhere`: they are looked at one by one afterwards.
 /// Asks where the masters are before and after the walk. If they or their slots have changed, keys may have been
 /// missed: it walks once more, up to `most_walks` times. It also does so once if a slot is open: a key that has moved
@@ -179,27 +147,40 @@ template <class Look>
 void walk_locks(ClientState& client, const char* operation, const LockKeys& locks,
                 const Look& look) {
   constexpr int most_walks = 5;
-  const auto survey = [&] {
-    return client.perform(operation, locks.prefix(), client.limits(),
-                          [&](Connection&) { return client.topology()->survey(); });
+  const auto perform = [&](Slot slot, const auto& work) {
+    return client.perform(operation, locks.prefix(), client.limits(slot), work);
   };
-  auto places = survey();
+  const auto survey = [&](Connection&) { return client.topology()->survey(); };
+  const auto is_other = [&](const std::string& key) { return !locks.may_have(key); };
+  const auto is_open = [&](Slot slot) {
+    return client.is_cluster() && perform(slot, has_open_slot);
+  };
+  auto places = perform(0, survey);
   for (int walk = 1; walk <= most_walks; ++walk) {
+    const auto servers = places.one_slot_of_each();
     std::vector<Elsewhere> elsewhere;
-    for (const auto server : places.one_slot_of_each())
-      walk_server(client, operation, locks, server, elsewhere, look);
+    for (const auto server : servers) {
+      std::string cursor = "0";
+      do {
+        cursor = perform(server, [&](Connection& connection) {
+          auto [next, keys] = scan(connection, locks.prefix(), cursor);
+          keys.erase(std::remove_if(keys.begin(), keys.end(), is_other), keys.end());
+          if (!keys.empty()) look(connection, keys, elsewhere);
+          return std::move(next);
+        });
+      } while (cursor != "0");
+    }
     for (const auto& each : elsewhere) {
-      const auto limits = client.limits(client.slot_of(each.key));
-      client.perform(operation, locks.prefix(), limits, [&](Connection& connection) {
+      perform(client.slot_of(each.key), [&](Connection& connection) {
         std::vector<Elsewhere> still;
         look(connection, {each.key}, still);
         if (still.empty()) return 0;
         throw Failure{errc::server_error, still.front().reply.text, Failure::Kind::transient};
       });
     }
-    auto now = survey();
-    if (now == places && (walk > 1 || !has_open_slot(client, operation, locks, now))) return;
-    places = std::move(now);
+    const auto before = std::exchange(places, perform(0, survey));
+    if (places == before && (walk > 1 || std::none_of(servers.begin(), servers.end(), is_open)))
+      return;
   }
 }
 

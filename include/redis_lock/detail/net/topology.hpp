@@ -4,7 +4,6 @@
 
 #include <algorithm>
 #include <atomic>
-#include <charconv>
 #include <cstddef>
 #include <exception>
 #include <functional>
@@ -114,7 +113,7 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     auto told = named(role_of_server(), server, failure);
     if (endpoint_.sentinel && failure.is_transient()) {
       const std::lock_guard guard{mutex_};
-      if (!has(out_of_reach_, server)) out_of_reach_.push_back(server);
+      if (!is_among(server, out_of_reach_)) out_of_reach_.push_back(server);
     }
     // Another server may have the address by now, which refuses all: then the others tell where to go.
     return is_cluster() ? Failure{told.code(), told.what(), Failure::Kind::transient} : told;
@@ -170,7 +169,13 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   }
   /// Reads its replies. Throws Failure.
   [[nodiscard]] MasterReport report_in(const Replies& replies, const Address& address) const {
-    if (is_cluster()) return report_of_member(replies, address);
+    if (is_cluster()) {
+      MasterReport report{{replies.front(), address}};
+      if (!replies.back().is_error()) report.reporter = replies.back().text;
+      if (report.map.size() > 0) return report;
+      throw Failure{errc::server_error, "it knows no server that has a slot",
+                    Failure::Kind::transient};
+    }
     constexpr auto command = "SENTINEL get-master-addr-by-name";
     const auto& master = replies.front();
     if (master.is_nil()) {
@@ -180,14 +185,8 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
                     was_open_ ? Failure::Kind::transient : Failure::Kind::final};
     }
     expect(master, master.kind == Reply::Kind::array, command);
-    MasterReport report{SlotMap{address_of(master.elements, address, command)}};
-    const auto& fields = replies[1].elements;  // none if the user must not ask for them
-    for (std::size_t i = 0; i + 1 < fields.size(); i += 2) {
-      const auto& value = fields[i + 1].text;
-      if (fields[i].text == "config-epoch")
-        std::from_chars(value.data(), value.data() + value.size(), report.epoch);
-    }
-    return report;
+    const auto epoch = field_of(replies[1], "config-epoch");  // empty if the user must not ask
+    return {SlotMap{address_of(master.elements, address, command)}, leading_number(epoch, 0LL)};
   }
   /// Records what a Listener was told. If one server of a cluster reports something new, has the others asked, too.
   void heard(const Address& guide, MasterReport report) {
@@ -331,10 +330,13 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     std::unique_lock guard{mutex_};
     if (question_) return question_;
     auto question = share<Task>();
-    reason_.reset();
     votes_.begin(guides());
     question_ = question;
-    start_asking(guard);
+    while (const auto guide = votes_.next()) {
+      guard.unlock();
+      if (!start_asking(*guide)) break;
+      guard.lock();
+    }
     return question;
   }
   /// Returns those that know the way. Suspect ones come last.
@@ -350,22 +352,16 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     return is_cluster() ? "server" : "sentinel";
   }
 
-  /// Has each server asked by a thread of its own. If there is no thread, asks here, and blocks.
-  void start_asking(std::unique_lock<std::mutex>& guard) {
-    while (const auto guide = votes_.next()) {
-      guard.unlock();
-      try {
-        without_signals([self = shared_from_this(), guide]() mutable {
-          const OpensslUse until_the_end{self->endpoint_.tls.has_value()};
-          const auto own = std::move(self);  // perhaps the last owner of TLS settings
-          own->ask_from(guide);
-        }).detach();
-      } catch (const std::exception&) {
-        const CancellationPause no_cancellation;
-        ask_from(guide);
-        return guard.lock();
-      }
-      guard.lock();
+  /// Has a thread of its own ask this server. If there is no thread, asks all servers here, blocks, and returns false.
+  [[nodiscard]] bool start_asking(const Address& guide) {
+    try {
+      const auto work = [self = shared_from_this(), guide] { self->ask_from(guide); };
+      Task::start(share<Task>(), work, endpoint_.tls.has_value());
+      return true;
+    } catch (const std::exception&) {
+      const CancellationPause no_cancellation;
+      ask_from(guide);
+      return false;
     }
   }
   /// Asks this server, and then others as long as the question is open.
@@ -448,14 +444,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   }
   /// Asks it. Blocks. Throws Failure.
   [[nodiscard]] MasterReport report_of(const Address& guide);
-  [[nodiscard]] static MasterReport report_of_member(const Replies& replies,
-                                                     const Address& address) {
-    MasterReport report{{replies.front(), address}};
-    if (!replies.back().is_error()) report.reporter = replies.back().text;
-    if (report.map.size() > 0) return report;
-    throw Failure{errc::server_error, "it knows no server that has a slot",
-                  Failure::Kind::transient};
-  }
 
   /// Returns the connection that an earlier caller has left to this one; null if there is none. Closes those that no caller has
   /// wanted for long.
@@ -498,10 +486,7 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     if (broken > 0) counters_->reconnected();
   }
 
-  [[nodiscard]] bool is_suspect(const Address& server) const { return has(suspects_, server); }
-  [[nodiscard]] static bool has(const std::vector<Address>& servers, const Address& server) {
-    return std::find(servers.begin(), servers.end(), server) != servers.end();
-  }
+  [[nodiscard]] bool is_suspect(const Address& server) const { return is_among(server, suspects_); }
 
   const Endpoint endpoint_;
   const std::shared_ptr<Counters> counters_;
@@ -518,8 +503,8 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   Time announced_at_ = Time::min();  // by a sentinel, the latest
   std::list<std::pair<Address, system::Socket>> open_;  // connections, behind Sentinel
   std::vector<Address> suspects_;                       // failed when they were last used
-  std::vector<Address>
-      out_of_reach_;  // behind Sentinel: could not be opened since the latest that could
+  /// Behind Sentinel, the masters to which no connection could be opened since the latest that could.
+  std::vector<Address> out_of_reach_;
 
   MasterVotes votes_;
   std::shared_ptr<Task> question_;  // under way; null: none is

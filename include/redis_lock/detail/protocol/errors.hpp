@@ -11,6 +11,7 @@
 #include <string_view>
 
 #include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/reply.hpp>
@@ -86,7 +87,7 @@ inline constexpr std::array known_errors{
 [[nodiscard]] inline Decision decision_on(std::string_view error_text) {
   const auto text = without_wrapping(error_text);
   for (const auto& [words, decision] : known_errors) {
-    if (text.substr(0, words.size()) != words) continue;
+    if (!begins_with(text, words)) continue;
     const bool ends = text.size() == words.size() ||
                       std::string_view{" .,:\r\n"}.find(text[words.size()]) != text.npos;
     if (ends) return decision;
@@ -98,12 +99,9 @@ inline constexpr std::array known_errors{
 
 /// Returns whether a server sends this error before it hangs up, whatever the client had asked.
 [[nodiscard]] inline bool is_parting(const Reply& reply) {
-  if (!reply.is_error()) return false;
-  for (const std::string_view words :
-       {"DENIED", "NOAUTH", "ERR max number of clients", "ERR Protocol error"}) {
-    if (reply.text.compare(0, words.size(), words) == 0) return true;
-  }
-  return false;
+  const auto begins = [&](const char* words) { return begins_with(reply.text, words); };
+  return reply.is_error() && (begins("DENIED") || begins("NOAUTH") ||
+                              begins("ERR max number of clients") || begins("ERR Protocol error"));
 }
 
 /// Returns whether a server that refuses PING may serve other commands: the user has no right to it, or the server cannot save,
@@ -130,27 +128,25 @@ inline constexpr std::array known_errors{
   return reply.is_error("CROSSSLOT") || reply.is_error("ERR CROSSSLOT");
 }
 
-[[nodiscard]] inline Failure failure_of(const Reply& error) {
-  switch (decision_on(error.text)) {
-    case Decision::transient: return {errc::server_error, error.text, Failure::Kind::transient};
-    case Decision::credentials: return {errc::authentication_failed, error.text};
-    case Decision::final: break;
-  }
+/// Returns what helps against a final error, to follow its text; empty if nothing is known.
+[[nodiscard]] inline const char* advice_on(const Reply& error) {
   if (is_about_missing_scripts(error)) {
-    return {errc::server_error, error.text +
-                                    " (locks need Lua scripts: Garnet has them with EnableLua, "
-                                    "Valkey with its module for Lua; other servers may have "
-                                    "renamed the command)"};
+    return " (locks need Lua scripts: Garnet has them with EnableLua, Valkey with its module for "
+           "Lua; other servers may have renamed the command)";
   }
-  if (error.is_error("MOVED") || error.is_error("ASK"))
-    return {errc::server_error, error.text + " (a cluster needs redis+cluster://)"};
   if (is_about_several_slots(error)) {
-    return {errc::server_error,
-            error.text +
-                " (all keys must be in one slot: use redis+cluster://, or if a proxy hides the "
-                "cluster, a name in braces, such as {job})"};
+    return " (all keys must be in one slot: use redis+cluster://, or if a proxy hides the cluster, "
+           "a name in braces, such as {job})";
   }
-  return {errc::server_error, error.text};
+  const bool is_redirect = error.is_error("MOVED") || error.is_error("ASK");
+  return is_redirect ? " (a cluster needs redis+cluster://)" : "";
+}
+
+[[nodiscard]] inline Failure failure_of(const Reply& error) {
+  const auto decision = decision_on(error.text);
+  if (decision == Decision::credentials) return {errc::authentication_failed, error.text};
+  if (decision == Decision::final) return {errc::server_error, error.text + advice_on(error)};
+  return {errc::server_error, error.text, Failure::Kind::transient};
 }
 
 [[nodiscard]] inline bool is_transient_error(const Reply& reply) {
@@ -240,15 +236,12 @@ inline void expect(const Reply& reply, bool is_of_the_kind, const char* command)
   constexpr std::size_t longest_in_words = 4;
   constexpr std::string_view mask = "***";
   // Its words may be the user name or the password, but it quotes neither. An explanation may follow.
-  constexpr std::string_view refusal{
-      "WRONGPASS invalid username-password pair or user is disabled."};
-  if (text.compare(0, refusal.size(), refusal) == 0) return text;
-  const auto are_one_word = [&](std::size_t behind) {
-    const auto is_letter = [&](std::size_t at) {
-      return at < text.size() && std::isalnum(static_cast<unsigned char>(text[at])) != 0;
-    };
-    return is_letter(behind - 1) && is_letter(behind);
+  if (begins_with(text, "WRONGPASS invalid username-password pair or user is disabled."))
+    return text;
+  const auto is_letter = [&](std::size_t at) {
+    return at < text.size() && std::isalnum(static_cast<unsigned char>(text[at])) != 0;
   };
+  const auto are_one_word = [&](std::size_t at) { return is_letter(at - 1) && is_letter(at); };
   for (const std::string_view secret : {endpoint.password, endpoint.username}) {
     if (secret.empty()) continue;
     const auto beginning = secret.substr(0, shortest_part);

@@ -19,9 +19,29 @@
 
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/protocol.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>
 
 namespace redis_lock::detail {
+
+[[nodiscard]] inline bool is_among(const Address& server, const std::vector<Address>& servers) {
+  return std::find(servers.begin(), servers.end(), server) != servers.end();
+}
+
+/// Returns the number that the text begins with; `otherwise` if there is none, or it does not fit.
+template <class Number>
+[[nodiscard]] Number leading_number(std::string_view text, Number otherwise) {
+  std::from_chars(text.data(), text.data() + text.size(), otherwise);
+  return otherwise;
+}
+
+/// Returns the value of a field in an array of names and values; empty if there is none.
+[[nodiscard]] inline std::string_view field_of(const Reply& fields, std::string_view name) {
+  for (std::size_t i = 0; i + 1 < fields.elements.size(); i += 2) {
+    if (fields.elements[i].text == name) return fields.elements[i + 1].text;
+  }
+  return {};
+}
 
 using Slot = std::uint16_t;
 inline constexpr std::size_t slot_count = 16384;
@@ -59,14 +79,11 @@ inline constexpr std::size_t slot_count = 16384;
 /// Reads a host and a port from the reply to `command`. Throws Failure if there is no port.
 [[nodiscard]] inline Address address_of(const std::vector<Reply>& parts, const Address& asked,
                                         const char* command) {
-  constexpr int highest = std::numeric_limits<std::uint16_t>::max();
-  long long port = -1;
-  if (parts.size() >= 2) {
-    const auto& text = parts[1].text;  // empty if the port is an integer
-    if (parts[1].kind == Reply::Kind::integer) port = parts[1].integer;
-    std::from_chars(text.data(), text.data() + text.size(), port);
-  }
-  if (port < 0 || port > highest) {
+  auto port = -1LL;
+  if (parts.size() >= 2)
+    port = parts[1].kind == Reply::Kind::integer ? parts[1].integer
+                                                 : leading_number(parts[1].text, port);
+  if (port < 0 || port > std::numeric_limits<std::uint16_t>::max()) {
     throw Failure{errc::protocol_error, std::string("no address in the reply to ") + command};
   }
   return told_address(parts[0].text, static_cast<std::uint16_t>(port), asked);
@@ -77,11 +94,7 @@ inline constexpr std::size_t slot_count = 16384;
 [[nodiscard]] inline Address node_address(const std::vector<Reply>& parts, const Address& asked) {
   auto address = address_of(parts, asked, "CLUSTER SLOTS");
   if (parts[0].text != "?" || parts.size() < 4 || address == Address{}) return address;
-  const auto& metadata = parts[3].elements;
-  for (std::size_t i = 0; i + 1 < metadata.size(); i += 2) {
-    if (metadata[i].text == "ip" && !metadata[i + 1].text.empty())
-      address.host = metadata[i + 1].text;
-  }
+  if (const auto ip = field_of(parts[3], "ip"); !ip.empty()) address.host = ip;
   return address;
 }
 
@@ -95,23 +108,16 @@ struct Redirection {
 /// Reads the redirect from an error reply of `asked`. Returns nothing if it is none.
 [[nodiscard]] inline std::optional<Redirection> redirection_of(const Reply& reply,
                                                                const Address& asked) {
-  const std::string_view text = reply.text;
-  const auto space = text.find(' ');
-  const auto colon = text.rfind(':');
-  unsigned slot = 0;
-  std::uint16_t port = 0;
-  const auto read = [&](std::size_t from, auto& number) {
-    const auto end = text.data() + text.size();
-    return std::from_chars(text.data() + from, end, number).ec == std::errc{};
-  };
-  if (space == text.npos || colon == text.npos || !read(space + 1, slot) ||
-      !read(colon + 1, port) || slot >= slot_count) {
+  const auto words = parts_of(reply.text, ' ');
+  const auto colon = words.size() < 3 ? std::string_view::npos : words[2].rfind(':');
+  if (colon == std::string_view::npos) return std::nullopt;
+  const auto slot = leading_number(words[1], slot_count);
+  const auto host = words[2].substr(0, colon);
+  const auto port = leading_number(words[2].substr(colon + 1), -1);
+  if (slot >= slot_count || port < 0 || port > std::numeric_limits<std::uint16_t>::max())
     return std::nullopt;
-  }
-  const auto host_at = text.find(' ', space + 1) + 1;
-  if (host_at == 0 || host_at > colon) return std::nullopt;
-  const auto host = text.substr(host_at, colon - host_at);
-  return Redirection{static_cast<Slot>(slot), told_address(host, port, asked), host != "?"};
+  const auto server = told_address(host, static_cast<std::uint16_t>(port), asked);
+  return Redirection{static_cast<Slot>(slot), server, host != "?"};
 }
 
 /// The master of each slot.
@@ -261,21 +267,12 @@ inline constexpr std::array sentinel_channels{SentinelChannel{"+switch-master", 
 [[nodiscard]] inline std::optional<Address> announced_master(const Reply& message,
                                                              std::string_view group) {
   if (message.elements.size() < 3) return std::nullopt;
-  std::vector<std::string_view> words;
-  for (std::string_view rest = message.elements[2].text; !rest.empty();) {
-    const auto end = std::min(rest.find(' '), rest.size());
-    words.push_back(rest.substr(0, end));
-    rest.remove_prefix(std::min(end + 1, rest.size()));
-  }
+  const auto words = parts_of(message.elements[2].text, ' ');
   for (const auto& [name, group_at, host_at] : sentinel_channels) {
-    if (message.elements[1].text != name || words.size() <= std::max(group_at, host_at + 1) ||
-        words[group_at] != group) {
-      continue;
-    }
-    Address master{std::string(words[host_at]), 0};
-    const auto port = words[host_at + 1];
-    std::from_chars(port.data(), port.data() + port.size(), master.port);
-    if (master.port != 0) return master;
+    const bool is_whole = words.size() > std::max(group_at, host_at + 1);
+    if (message.elements[1].text != name || !is_whole || words[group_at] != group) continue;
+    const auto port = leading_number<std::uint16_t>(words[host_at + 1], 0);
+    if (port != 0) return Address{std::string(words[host_at]), port};
   }
   return std::nullopt;
 }
@@ -303,33 +300,27 @@ class MasterVotes {
       const auto known = find(earlier, server);
       auto& voter = voters_.emplace_back(known == earlier.end() ? Voter{server} : *known);
       voter.is_heard = false;
-      voter.is_named = std::find(named_.begin(), named_.end(), server) != named_.end();
+      voter.is_named = is_among(server, named_);
       if (is_cluster()) voter.report.reset();
     }
   }
   /// Returns a server to ask now. Nothing if all are asked, or many are at once.
   [[nodiscard]] std::optional<Address> next() {
-    const auto asked = std::count_if(voters_.begin(), voters_.end(),
-                                     [](const Voter& each) { return each.is_asked; });
-    const auto found = std::find_if(voters_.begin(), voters_.end(), [](const Voter& each) {
-      return !each.is_asked && !each.is_heard;
-    });
-    if (asked == most_asked || found == voters_.end()) return std::nullopt;
-    found->is_asked = true;
-    return found->server;
+    if (count([](const Voter& each) { return each.is_asked; }) == most_asked) return std::nullopt;
+    for (auto& voter : voters_) {
+      if (!voter.is_heard && !std::exchange(voter.is_asked, true)) return voter.server;
+    }
+    return std::nullopt;
   }
   /// Records what a server has said; nothing if it has not answered. Leaves it out if it has answered under another address.
   void heard(const Address& server, std::optional<MasterReport> report) noexcept {
     const auto voter = find(voters_, server);
     if (voter == voters_.end()) return;
-    const auto is_same = [&](const Voter& each) {
-      return &each != &*voter && each.report && each.report->reporter == report->reporter;
-    };
-    const auto same = report && !report->reporter.empty()
-                          ? std::find_if(voters_.begin(), voters_.end(), is_same)
-                          : voters_.end();
-    if (same != voters_.end()) {
-      same->is_named = same->is_named || voter->is_named;
+    for (auto& other : voters_) {
+      const bool can_tell =
+          &other != &*voter && other.report && report && !report->reporter.empty();
+      if (!can_tell || other.report->reporter != report->reporter) continue;
+      other.is_named = other.is_named || voter->is_named;
       voters_.erase(voter);
       return;
     }
@@ -343,13 +334,9 @@ class MasterVotes {
   /// failover; or there are no others. Those that did not answer the last time are not awaited if all others confirm what is
   /// `known`.
   [[nodiscard]] bool is_decided(const MasterReport& known, bool works) const {
-    std::size_t unheard = 0, awaited = 0;
-    for (const auto& voter : voters_) {
-      if (voter.is_heard) continue;
-      ++unheard;
-      if (!voter.has_failed) ++awaited;
-    }
-    if (unheard == 0) return true;
+    if (count([](const Voter& each) { return !each.is_heard; }) == 0) return true;
+    const auto awaited =
+        count([](const Voter& each) { return !each.is_heard && !each.has_failed; });
     const auto all = candidates(known.map);
     if (awaited == 0 && all.size() == 1) {
       const auto& map = all.front().report->map;
@@ -360,8 +347,7 @@ class MasterVotes {
   }
   /// Returns whether any server has answered.
   [[nodiscard]] bool has_report() const {
-    return std::any_of(voters_.begin(), voters_.end(),
-                       [](const Voter& each) { return each.report.has_value(); });
+    return count([](const Voter& each) { return each.report.has_value(); }) > 0;
   }
 
   /// Returns where the masters are. `known`: what was decided last; it `works` if a connection to that master has been opened.
@@ -390,16 +376,14 @@ class MasterVotes {
     if (has_majority() && first.votes >= enough()) return *first.report;
     for (const auto& each : all) {
       const bool is_old = each.report->epoch < first.report->epoch && each.votes <= first.votes;
-      const bool is_away = std::find(out_of_reach.begin(), out_of_reach.end(),
-                                     each.report->map.owner(0)) != out_of_reach.end();
-      if (!is_old && !is_away) return *each.report;
+      if (!is_old && !is_among(each.report->map.owner(0), out_of_reach)) return *each.report;
     }
     return *first.report;
   }
 
  private:
   /// How many servers are asked at once.
-  static constexpr std::ptrdiff_t most_asked = 8;
+  static constexpr std::size_t most_asked = 8;
   /// How many equal answers are enough in a large cluster.
   static constexpr std::size_t most_needed = 4;
 
@@ -421,6 +405,9 @@ class MasterVotes {
     return std::find_if(voters.begin(), voters.end(),
                         [&](const Voter& each) { return each.server == server; });
   }
+  [[nodiscard]] std::size_t count(bool (*counts)(const Voter&)) const {
+    return static_cast<std::size_t>(std::count_if(voters_.begin(), voters_.end(), counts));
+  }
   [[nodiscard]] bool is_cluster() const noexcept { return !named_.empty(); }
   /// Returns whether most of the servers that the user names report this.
   [[nodiscard]] bool is_named_by_most(const SlotMap& map) const {
@@ -432,10 +419,7 @@ class MasterVotes {
   }
   [[nodiscard]] std::size_t enough() const { return std::min(voters_.size() / 2 + 1, most_needed); }
   [[nodiscard]] bool has_majority() const {
-    const auto answered = std::count_if(voters_.begin(), voters_.end(), [](const Voter& each) {
-      return each.is_heard && each.report;
-    });
-    return static_cast<std::size_t>(answered) >= enough();
+    return count([](const Voter& each) { return each.is_heard && each.report; }) >= enough();
   }
 
   /// Returns all different reports, the best first: that of the latest failover; that which most agree on; that which is
@@ -459,9 +443,7 @@ class MasterVotes {
       const auto& map = each.report->map;
       return std::tuple{each.report->epoch, each.votes, map == known, map.size()};
     };
-    const auto is_better = [&](const Candidate& a, const Candidate& b) {
-      return rank(a) > rank(b);
-    };
+    const auto is_better = [&](const auto& a, const auto& b) { return rank(a) > rank(b); };
     std::vector<Candidate> in_order;  // std::sort() would be a lot of code for a few
     for (const auto& each : all)
       in_order.insert(std::upper_bound(in_order.begin(), in_order.end(), each, is_better), each);
@@ -479,18 +461,10 @@ class Introduction {
   /// Any server will do.
   Introduction() = default;
   /// Only a master will do.
-  [[nodiscard]] static Introduction to_master() {
-    Introduction introduction;
-    introduction.question_.add({"ROLE"});
-    return introduction;
-  }
+  [[nodiscard]] static Introduction to_master() { return {Commands{}.add({"ROLE"}), {}, {}}; }
   /// Only the server that has this id in the cluster will do: its address may be that of another one by now.
   [[nodiscard]] static Introduction to_member(Address address, std::string id) {
-    Introduction introduction;
-    introduction.address_ = std::move(address);
-    introduction.id_ = std::move(id);
-    introduction.question_.add({"CLUSTER", "MYID"});
-    return introduction;
+    return {Commands{}.add({"CLUSTER", "MYID"}), std::move(address), std::move(id)};
   }
 
   /// Returns what to ask now; empty: the right server has answered.
@@ -513,6 +487,9 @@ class Introduction {
   }
 
  private:
+  Introduction(Commands question, Address address, std::string id)
+      : question_(std::move(question)), address_(std::move(address)), id_(std::move(id)) {}
+
   /// Redis Software and Redis Cloud do not have ROLE: there the word of the sentinel counts.
   static void expect_master(const Reply& role) {
     if (role.is_error("ERR unknown command")) return;

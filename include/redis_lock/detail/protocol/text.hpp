@@ -1,6 +1,6 @@
 #pragma once
 
-// How texts are read that people write: durations, and URIs as they are copied from a file or a message.
+// How texts are taken apart, above all those that people write: durations, and URIs as they are copied from a file or a message.
 
 #include <algorithm>
 #include <array>
@@ -10,10 +10,23 @@
 #include <ratio>
 #include <string_view>
 #include <utility>
+#include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
 
 namespace redis_lock::detail {
+
+[[nodiscard]] inline bool begins_with(std::string_view text, std::string_view prefix) {
+  return text.substr(0, prefix.size()) == prefix;
+}
+
+/// Returns the parts between the separators, empty ones included. There is one at least.
+[[nodiscard]] inline std::vector<std::string_view> parts_of(std::string_view text, char separator) {
+  std::vector<std::string_view> parts;
+  for (std::size_t begin = 0; begin <= text.size(); begin += parts.back().size() + 1)
+    parts.push_back(text.substr(begin, text.find(separator, begin) - begin));
+  return parts;
+}
 
 /// The greatest Endpoint::spin: more would be a busy wait.
 inline constexpr std::chrono::microseconds longest_spin{1000};
@@ -41,18 +54,15 @@ inline constexpr const char* duration_forms =
     const auto known = std::find_if(units.begin(), units.end(), [&](const auto& each) {
       return each.first == (is_bare ? default_unit : unit);
     });
+    const auto point = number.find('.');
+    const bool is_number = !number.empty() && number != "." && point == number.rfind('.');
+    if (known == units.end() || !is_number) return std::nullopt;
     // One division makes 4.35s exactly 4350 ms, instead of a little more that is rounded up.
     double digits = 0, divisor = 1;
-    std::size_t points = 0;
-    for (const char c : number) {
-      if (c == '.') {
-        ++points;
-        continue;
-      }
-      digits = digits * 10 + (c - '0');
-      if (points > 0) divisor *= 10;
+    for (std::size_t i = 0; i < number.size(); ++i) {
+      if (i != point) digits = digits * 10 + (number[i] - '0');
+      if (i > point) divisor *= 10;
     }
-    if (known == units.end() || points > 1 || points == number.size()) return std::nullopt;
     time += digits * known->second / divisor;
   } while (!text.empty());
   // Endless digits give infinity or a NaN.
@@ -60,7 +70,7 @@ inline constexpr const char* duration_forms =
   return std::chrono::ceil<std::chrono::microseconds>(Microseconds{time});
 }
 
-/// Likewise, but rounds the sum up to a whole millisecond.
+/// Reads a duration as microseconds_of() does, but rounds the sum up to a whole millisecond.
 [[nodiscard]] inline std::optional<milliseconds> duration_of(std::string_view text,
                                                              std::string_view default_unit) {
   const auto time = microseconds_of(text, default_unit);

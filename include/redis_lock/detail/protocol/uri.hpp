@@ -58,9 +58,8 @@ class UriParser {
     if (protocol == "rediss") endpoint_.tls.emplace();
     rest.remove_prefix(scheme.size() + 3);
     const auto query = split_off(rest, '?');
-    const auto slash = rest.find('/');
-    auto authority = rest.substr(0, slash);
-    auto path = slash == std::string_view::npos ? std::string_view{} : rest.substr(slash);
+    auto path = split_off(rest, '/');
+    auto authority = rest;
     if (const auto at = authority.rfind('@'); at != std::string_view::npos) {
       auto user = authority.substr(0, at);
       endpoint_.password = decode(split_off(user, ':'), "password");
@@ -74,27 +73,24 @@ class UriParser {
     }
     if (over_unix_socket) {
       if (!authority.empty()) fail("a Unix socket has no host: write unix:///path");
-      if (path.size() < 2) fail("the path of the Unix socket is missing");
-      endpoint_.unix_socket = decode(path, "path");
+      if (path.empty()) fail("the path of the Unix socket is missing");
+      endpoint_.unix_socket = '/' + decode(path, "path");
+    } else if (kind == "sentinel") {
+      auto& sentinel = endpoint_.sentinel.emplace();
+      sentinel.addresses = addresses(authority, 26379);
+      auto name = path;
+      path = split_off(name, '/');
+      if (name.empty()) fail("the name of the master is missing");
+      sentinel.master_name = decode(name, "name of the master");
+    } else if (kind == "cluster") {
+      endpoint_.cluster = addresses(authority, endpoint_.port);
     } else {
-      if (kind == "sentinel") {
-        auto& sentinel = endpoint_.sentinel.emplace();
-        sentinel.addresses = addresses(authority, 26379);
-        if (!path.empty()) path.remove_prefix(1);
-        const auto name = path.substr(0, path.find('/'));
-        if (name.empty()) fail("the name of the master is missing");
-        sentinel.master_name = decode(name, "name of the master");
-        path.remove_prefix(name.size());
-      } else if (kind == "cluster") {
-        endpoint_.cluster = addresses(authority, endpoint_.port);
-      } else {
-        auto server = address(authority, endpoint_.port);
-        endpoint_.host = std::move(server.host);
-        endpoint_.port = server.port;
-      }
-      if (path.size() > 1) endpoint_.database = number<int>(path.substr(1), "database");
+      auto server = address(authority, endpoint_.port);
+      endpoint_.host = std::move(server.host);
+      endpoint_.port = server.port;
     }
-    read_parameters(query, over_unix_socket);
+    if (!over_unix_socket && !path.empty()) endpoint_.database = number<int>(path, "database");
+    read_parameters(query);
     return endpoint_;
   }
 
@@ -188,7 +184,7 @@ class UriParser {
 
   [[nodiscard]] Address address(std::string_view text, std::uint16_t default_port) const {
     std::string_view host;
-    if (!text.empty() && text.front() == '[') {
+    if (begins_with(text, "[")) {
       const auto bracket = text.find(']');
       if (bracket == std::string_view::npos) fail("host: the ']' of the IPv6 address is missing");
       host = text.substr(1, bracket - 1);
@@ -209,12 +205,7 @@ class UriParser {
   [[nodiscard]] std::vector<Address> addresses(std::string_view list,
                                                std::uint16_t default_port) const {
     std::vector<Address> all;
-    for (bool is_last = false; !is_last;) {
-      is_last = list.find(',') == list.npos;
-      const auto others = split_off(list, ',');
-      all.push_back(address(list, default_port));
-      list = others;
-    }
+    for (const auto each : parts_of(list, ',')) all.push_back(address(each, default_port));
     return all;
   }
 
@@ -227,14 +218,14 @@ class UriParser {
   };
 
   /// Returns those that this URI may have.
-  [[nodiscard]] std::vector<Parameter> known_parameters(bool over_unix_socket) {
+  [[nodiscard]] std::vector<Parameter> known_parameters() {
     std::vector<Parameter> all{{"connect_timeout", nullptr, &endpoint_.connect_timeout},
                                {"command_timeout", nullptr, &endpoint_.command_timeout},
                                {"retry_for", nullptr, &endpoint_.retry_for},
                                {"spin"},
                                {"max_idle"},
                                {"client_name", &endpoint_.client_name}};
-    if (over_unix_socket) all.push_back({"db"});
+    if (!endpoint_.unix_socket.empty()) all.push_back({"db"});
     if (auto& sentinel = endpoint_.sentinel) {
       all.insert(all.end(), {{"sentinel_username", &sentinel->username},
                              {"sentinel_password", &sentinel->password}});
@@ -249,14 +240,12 @@ class UriParser {
     return all;
   }
 
-  void read_parameters(std::string_view query, bool over_unix_socket) {
-    auto known = known_parameters(over_unix_socket);
+  void read_parameters(std::string_view query) {
+    auto known = known_parameters();
     for (int place = 1; !query.empty(); ++place) {
-      auto value = query;
-      const auto others = split_off(value, '&');
-      auto name = value;
-      value = split_off(name, '=');
-      query = others;
+      auto name = query;
+      query = split_off(name, '&');
+      const auto value = split_off(name, '=');
       const auto found = std::find_if(known.begin(), known.end(),
                                       [&](const Parameter& one) { return one.name == name; });
       if (found == known.end()) {
@@ -295,9 +284,8 @@ class UriParser {
 
   /// Returns the name of an unknown parameter for a message; nothing if it may be the tail of a password that contains a '?'.
   [[nodiscard]] std::string quoted(std::string_view name, bool has_value) const {
-    const bool is_word = std::all_of(name.begin(), name.end(), [](char c) {
-      return c == '_' || (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z');
-    });
+    constexpr auto letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_";
+    const bool is_word = name.find_first_not_of(letters) == name.npos;
     const bool is_before_host = uri_.find('@', uri_.find('?')) != uri_.npos;
     if (name.empty() || !is_word || !has_value || is_before_host) return {};
     return ", \"" + std::string(name) + '"';
