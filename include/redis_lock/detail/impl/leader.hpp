@@ -49,7 +49,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     detail::require(function_ != nullptr, "function must not be empty");
     if (on_other) watcher_ = start([this, told = std::move(on_other)] { watch(told); });
     try {
-      thread_ = start([this] { begin(); });
+      thread_ = start([this] { run(); });
     } catch (...) {
       stop_and_join(watcher_);
       throw;
@@ -65,7 +65,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   void leave_to_thread() noexcept {
     if (here() != this) return;
     self_ = shared_from_this();
-    stop.request_stop();
+    request_stop();
     release();
     stop_and_join(watcher_);
   }
@@ -82,7 +82,10 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     changed_.notify_all();
   }
 
-  std::stop_source stop;
+  void request_stop() noexcept {
+    stop_->request();
+    end_round();
+  }
 
  private:
   /// The lock of a Leader.
@@ -110,7 +113,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   }
   void stop_and_join(std::thread& thread) noexcept {
     const detail::CancellationPause no_cancellation;
-    stop.request_stop();
+    request_stop();
     if (thread.joinable()) detail::join_or_detach(thread);
   }
 
@@ -130,22 +133,13 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     if (std::exchange(has_term_, false)) lock_.unlock();
   }
 
-  void begin() noexcept {
-    here() = this;
-    run();
-    const auto last = std::move(self_);  // nothing of this object is used below
-  }
   /// Not analysed, because clang does not see that lead() releases the lock.
   REDIS_LOCK_NOT_ANALYSED void run() noexcept {
+    here() = this;
     constexpr detail::milliseconds longest_pause{5000};
     const detail::Backoff short_pauses{detail::milliseconds{100}, longest_pause};
     auto pauses = short_pauses;
-    detail::Cancellation pause;
-    const std::stop_callback on_stop{stop.get_token(), [&] {
-                                       pause.request();
-                                       end_round();
-                                     }};
-    while (!stop.stop_requested()) {
+    while (!stop_->requested()) {
       auto elected_at = detail::never;
       try {
         if (lock_.lock(begin_round())) lead(elected_at);
@@ -159,16 +153,17 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
       const auto now = detail::Time::clock::now();
       if (has_stepped_aside_.exchange(false) || now > detail::after(elected_at, longest_pause))
         pauses = short_pauses;
-      pause.sleep_until(detail::after(now, pauses.next()));
+      stop_->sleep_until(detail::after(now, pauses.next()));
     }
+    const auto last = std::move(self_);  // nothing of this object is used below
   }
 
   /// Waits until this instance may lead. Returns the token that ends its wait for the lock, and its term.
   [[nodiscard]] std::stop_token begin_round() {
     std::unique_lock guard{mutex_};
-    changed_.wait(guard, [this] { return is_eligible_ || stop.stop_requested(); });
+    changed_.wait(guard, [this] { return is_eligible_ || stop_->requested(); });
     round_ = std::stop_source{};
-    if (stop.stop_requested()) round_.request_stop();
+    if (stop_->requested()) round_.request_stop();
     return round_.get_token();
   }
   void end_round() noexcept {
@@ -181,20 +176,18 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
 
   /// Reports each term of another instance, until stop is requested. `on_other` may destroy this object, which requests it.
   void watch(const OnOther& on_other) noexcept {
-    const auto token = stop.get_token();
-    detail::Cancellation end;
-    const std::stop_callback on_stop{token, [&] { end.request(); }};
+    const auto stop = stop_;
     std::optional<std::string> told, seen;
-    while (!token.stop_requested()) {
+    while (!stop->requested()) {
       try {
-        auto holder = lock_.other_holder(end);
+        auto holder = lock_.other_holder(*stop);
         // An id that is seen for the first time may be a grant of which this instance has not heard yet.
         if (holder && holder == seen && holder != std::exchange(told, holder))
           detail::call_back(on_other, std::string(detail::shown(*holder)));
         seen = std::move(holder);
       } catch (const std::exception&) {  // the campaign reports that Redis is unreachable
       }
-      end.sleep_until(detail::after(detail::Time::clock::now(), detail::milliseconds{1000}));
+      stop->sleep_until(detail::after(detail::Time::clock::now(), detail::milliseconds{1000}));
     }
   }
 
@@ -228,8 +221,10 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   const std::function<void(const Error&)> on_error_;
   Seat lock_;
   std::atomic<bool> is_eligible_{true};
-  std::atomic<bool> has_stepped_aside_{
-      false};         // since the last pause; that is no failure to back off from
+  /// Requested when the Leader is to stop for good. The watcher shares it, because `on_other` may destroy this object.
+  const std::shared_ptr<detail::Cancellation> stop_ = detail::share<detail::Cancellation>();
+  /// Whether it has stepped aside since the last pause. That is no failure to back off from.
+  std::atomic<bool> has_stepped_aside_{false};
   std::mutex mutex_;  // guards changes of the next two, and round_ for other threads
   std::condition_variable changed_;
   std::stop_source round_;  // of the present wait and term
@@ -262,7 +257,7 @@ REDIS_LOCK_DEFINITION void Leader::set_eligible(bool eligible) noexcept {
 }
 
 REDIS_LOCK_DEFINITION void Leader::request_stop() noexcept {
-  if (campaign_.is_here()) campaign_->stop.request_stop();
+  if (campaign_.is_here()) campaign_->request_stop();
 }
 
 }  // namespace redis_lock
