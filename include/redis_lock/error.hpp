@@ -114,13 +114,9 @@ class Category final : public std::error_category {
 };
 
 /// Category that is never destroyed. A lock of static storage duration is released at exit, and may
-/// have an Error to report then.
+/// have an Error to report then. Like its member, it cannot be copied or moved.
 union EternalCategory {
   constexpr EternalCategory() noexcept : category() {}
-  EternalCategory(const EternalCategory&) = delete;
-  EternalCategory(EternalCategory&&) = delete;
-  EternalCategory& operator=(const EternalCategory&) = delete;
-  EternalCategory& operator=(EternalCategory&&) = delete;
   ~EternalCategory() {}  // NOLINT(modernize-use-equals-default): it would be deleted
   Category category;
 };
