@@ -7,7 +7,6 @@
 #include <string>
 #include <string_view>
 #include <utility>
-#include <vector>
 
 #include <redis_lock/client.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
@@ -20,14 +19,25 @@
 namespace redis_lock::detail {
 
 class Cancellation;
-class Commands;
-class Once;
 
 /// Lock under which one caller computes a value in Redis, while the others wait for the value. Its
 /// name is the key of the value.
 class ValueLock : public Lock {
  public:
   using Lock::Lock;
+
+  /// A value that was read, and whether it is old enough to be computed again.
+  struct Found {
+    std::optional<std::string> value{};
+    bool is_due = false;
+  };
+  /// Reads the value, which was stored for `ttl`. When Redis is unreachable, throws not much later
+  /// than the deadline, or than the cancellation.
+  [[nodiscard]] Found find(std::chrono::milliseconds ttl, std::chrono::milliseconds refresh_after,
+                           const Deadline& retry_deadline, Cancellation* cancellation = nullptr);
+  /// Returns whether one script may use the value and this lock: not if they are in two slots of a
+  /// cluster.
+  [[nodiscard]] bool is_beside_value() const;
 
   /// Blocks until the lock is acquired (true), or until the value is there, the deadline has passed
   /// or the wait is cancelled (false). Sets `found` to the value that is there. If `found` is null,
@@ -169,35 +179,11 @@ class Cache {
   }
 
  private:
-  friend class detail::Once;
-
-  /// @cond
-  /// A value that was read, and whether it is old enough to be computed again.
-  struct Found {
-    std::optional<std::string> value{};
-    bool is_due = false;
-  };
-  /// @endcond
-
   void invalidate_by(const std::string& key, const detail::FunctionRef<void()>& change,
                      Options options);
   [[nodiscard]] std::string find_or_create(const std::string& key, std::chrono::milliseconds ttl,
                                            const detail::FunctionRef<std::string(Lock&)>& create,
                                            Options options, const CacheTerms& terms);
-  /// Reads the value. When Redis is unreachable, throws not much later than the deadline, or than
-  /// the cancellation.
-  [[nodiscard]] Found find(const std::string& name, std::chrono::milliseconds ttl,
-                           std::chrono::milliseconds refresh_after,
-                           const detail::Deadline& retry_deadline,
-                           detail::Cancellation* cancellation = nullptr);
-  /// Returns whether one script may use the value and its lock: not if they are in two slots of a
-  /// cluster.
-  [[nodiscard]] bool is_beside_its_lock(const std::string& key, const Options& options) const;
-  /// Sends the commands together. Returns their replies, none of which is an error.
-  [[nodiscard]] std::vector<Reply> ask(const char* operation, const std::string& name,
-                                       const detail::Commands& commands,
-                                       const detail::Deadline& retry_deadline = detail::never,
-                                       detail::Cancellation* cancellation = nullptr);
 
   Client client_;
   std::string prefix_;

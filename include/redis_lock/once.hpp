@@ -50,7 +50,6 @@ class Once : public ValueLock {
   void mark() { store(id(), period_); }
 
  private:
-  Cache cache_;
   std::string name_;
   std::chrono::milliseconds period_;
 };

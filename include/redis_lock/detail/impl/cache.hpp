@@ -55,12 +55,47 @@ class OwnMaking : Pinned {
   const OwnMaking* const outer_;
 };
 
-}  // namespace detail
+/// Sends commands about the value of this name together. Returns their replies, none of which is an error. Throws Error.
+[[nodiscard]] inline std::vector<Reply> ask_about_value(ClientState& client, const char* operation,
+                                                        const std::string& name,
+                                                        const Commands& commands,
+                                                        const Deadline& retry_deadline = never,
+                                                        Cancellation* cancellation = nullptr) {
+  auto limits = client.limits(client.slot_of(name));
+  limits.deadline = retry_deadline;
+  limits.cancellation = cancellation;
+  return client.perform(operation, name, limits, [&](Connection& connection) {
+    auto replies = connection.exchange(commands);
+    for (const auto& reply : replies) expect_no_error(reply);
+    return replies;
+  });
+}
 
-REDIS_LOCK_DEFINITION bool detail::ValueLock::acquire(const Deadline& deadline,
-                                                      const Deadline& retry_deadline,
-                                                      std::optional<std::string>* found,
-                                                      Cancellation* cancellation) {
+REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::find(milliseconds ttl, milliseconds refresh_after,
+                                                       const Deadline& retry_deadline,
+                                                       Cancellation* cancellation) {
+  Commands commands;
+  commands.add({"GET", name()});
+  if (refresh_after != no_expiry) commands.add({"PTTL", name()});
+  const auto replies = ask_about_value(state().backend().client(), "get", name(), commands,
+                                       retry_deadline, cancellation);
+  Found found{string_of(replies.front(), "GET")};
+  if (replies.size() == 1) return found;
+  const milliseconds left{integer_of(replies.back(), "PTTL")};
+  found.is_due = left >= left.zero() && ttl - left >= refresh_after;
+  return found;
+}
+
+REDIS_LOCK_DEFINITION bool ValueLock::is_beside_value() const {
+  const auto& client = state().backend().client();
+  return !client.is_cluster() ||
+         slot_of(name()) == slot_of(keys_at(true, name(), state().options()).lock);
+}
+
+REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
+                                              const Deadline& retry_deadline,
+                                              std::optional<std::string>* found,
+                                              Cancellation* cancellation) {
   const auto* const operation = deadline.at() == never ? "lock" : "try_lock";
   refuse_maker(operation);
   AwaitedValue value{name()};
@@ -70,8 +105,8 @@ REDIS_LOCK_DEFINITION bool detail::ValueLock::acquire(const Deadline& deadline,
   return acquired;
 }
 
-REDIS_LOCK_DEFINITION bool detail::ValueLock::begin_by(const FunctionRef<void()>& look,
-                                                       const Cancellation* cancellation) {
+REDIS_LOCK_DEFINITION bool ValueLock::begin_by(const FunctionRef<void()>& look,
+                                               const Cancellation* cancellation) {
   WaitingCall waiting{state().process().observer};
   try {
     look();
@@ -83,20 +118,18 @@ REDIS_LOCK_DEFINITION bool detail::ValueLock::begin_by(const FunctionRef<void()>
   return true;
 }
 
-REDIS_LOCK_DEFINITION void detail::ValueLock::refuse_maker(const char* operation) const {
+REDIS_LOCK_DEFINITION void ValueLock::refuse_maker(const char* operation) const {
   if (!OwnMaking::has(place_of(state().backend().client().endpoint()), name())) return;
   throw std::system_error(std::make_error_code(std::errc::resource_deadlock_would_occur),
                           describe(operation, name()) + "this thread is making it");
 }
 
-REDIS_LOCK_DEFINITION std::string detail::ValueLock::make(
-    const FunctionRef<std::string(Lock&)>& create) {
+REDIS_LOCK_DEFINITION std::string ValueLock::make(const FunctionRef<std::string(Lock&)>& create) {
   const OwnMaking making{place_of(state().backend().client().endpoint()), name()};
   return create(*this);
 }
 
-REDIS_LOCK_DEFINITION void detail::ValueLock::store(std::string_view value,
-                                                    std::chrono::milliseconds ttl) {
+REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds ttl) {
   const auto lease = state().current();
   const auto expire = ttl == no_expiry ? std::string{} : std::to_string(limited(ttl).count());
   const auto store_now = [&] {
@@ -120,24 +153,13 @@ REDIS_LOCK_DEFINITION void detail::ValueLock::store(std::string_view value,
   }
 }
 
-REDIS_LOCK_DEFINITION std::optional<std::string> Cache::get(const std::string& key) {
-  return find(prefix_ + key, no_expiry, no_expiry, detail::never).value;
-}
+}  // namespace detail
 
-REDIS_LOCK_DEFINITION Cache::Found Cache::find(const std::string& name,
-                                               std::chrono::milliseconds ttl,
-                                               std::chrono::milliseconds refresh_after,
-                                               const detail::Deadline& retry_deadline,
-                                               detail::Cancellation* cancellation) {
-  detail::Commands commands;
-  commands.add({"GET", name});
-  if (refresh_after != no_expiry) commands.add({"PTTL", name});
-  const auto replies = ask("get", name, commands, retry_deadline, cancellation);
-  Found found{detail::string_of(replies.front(), "GET")};
-  if (replies.size() == 1) return found;
-  const std::chrono::milliseconds left{detail::integer_of(replies.back(), "PTTL")};
-  found.is_due = left >= left.zero() && ttl - left >= refresh_after;
-  return found;
+REDIS_LOCK_DEFINITION std::optional<std::string> Cache::get(const std::string& key) {
+  const auto name = prefix_ + key;
+  const auto replies =
+      detail::ask_about_value(*client_.state_, "get", name, detail::Commands{}.add({"GET", name}));
+  return detail::string_of(replies.front(), "GET");
 }
 
 REDIS_LOCK_DEFINITION void Cache::set(const std::string& key, std::string_view value,
@@ -151,7 +173,7 @@ REDIS_LOCK_DEFINITION void Cache::set(const std::string& key, std::string_view v
   } else {
     command.add({"SET", name, value, "PX", expire});
   }
-  (void)ask("set", name, command);
+  (void)detail::ask_about_value(*client_.state_, "set", name, command);
 }
 
 REDIS_LOCK_DEFINITION void Cache::set(Lock& lock, std::string_view value,
@@ -163,7 +185,8 @@ REDIS_LOCK_DEFINITION void Cache::set(Lock& lock, std::string_view value,
 
 REDIS_LOCK_DEFINITION bool Cache::erase(const std::string& key) {
   const auto name = prefix_ + key;
-  const auto replies = ask("erase", name, detail::Commands{}.add({"DEL", name}));
+  const auto replies = detail::ask_about_value(*client_.state_, "erase", name,
+                                               detail::Commands{}.add({"DEL", name}));
   return detail::integer_of(replies.front(), "DEL") > 0;
 }
 
@@ -175,18 +198,15 @@ REDIS_LOCK_NOT_ANALYSED REDIS_LOCK_DEFINITION void Cache::invalidate_by(
     (void)mutex.acquire(detail::never, detail::never, nullptr);
     erase(key);
   };
-  std::exception_ptr thrown;
-  const auto change_now = [&](Lock&) -> std::string {
-    try {
-      change();
-    } catch (...) {  // the change may have been made all the same
-      thrown = std::current_exception();
-      if (!thrown) throw;  // pthread_cancel() ends the thread
-    }
-    return {};
-  };
   lock_and_erase();
-  (void)mutex.make(detail::FunctionRef<std::string(Lock&)>{change_now});
+  std::exception_ptr thrown;
+  try {
+    const detail::OwnMaking making{detail::place_of(client_.state_->endpoint()), mutex.name()};
+    change();
+  } catch (...) {  // the change may have been made all the same
+    thrown = std::current_exception();
+    if (!thrown) throw;  // pthread_cancel() ends the thread
+  }
   try {
     mutex.guarded_eval("return 1");  // finds a loss of which this process has not heard yet
   } catch (const Error&) {           // its lease decides
@@ -211,23 +231,24 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   detail::check_guard(name, prefix_, options);
 
   const auto on_error = options.on_error;
-  const auto without_redis = [&](const Error& error) {
-    if (terms.when_away == CacheTerms::WhenAway::fail) throw;  // what is being handled
-    detail::call_back(on_error, error);
-  };
   const auto asked = detail::Time::clock::now();
   const detail::Deadline deadline = detail::after(asked, terms.max_wait);
-  const bool is_guarded = is_beside_its_lock(key, options);
   detail::ValueLock mutex{client_, name, std::move(options)};
-  Found found;
-  const auto find_now = [&] { found = find(name, ttl, terms.refresh_after, deadline); };
-  bool is_reachable = true;
+  const bool is_guarded = mutex.is_beside_value();
+  detail::ValueLock::Found found;
+  const auto find_now = [&] { found = mutex.find(ttl, terms.refresh_after, deadline); };
+  bool is_acquired = false;
   try {
     (void)mutex.begin_by(detail::FunctionRef<void()>{find_now});
+    if (!found.value) {
+      is_acquired = mutex.acquire(deadline, deadline, is_guarded ? &found.value : nullptr);
+      if (!is_guarded) find_now();
+      found.is_due = false;  // another caller has just made it, if it is there
+    }
     if (found.value && !found.is_due) return *std::move(found.value);
   } catch (const Error& error) {
-    without_redis(error);
-    is_reachable = false;
+    if (terms.when_away == CacheTerms::WhenAway::fail) throw;
+    detail::call_back(on_error, error);
   }
 
   const auto make = [&](bool stores) {
@@ -250,56 +271,21 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
     }
     return value;
   };
+  if (!found.value) return make(is_acquired);
 
-  if (found.value) {
-    auto old = *std::move(found.value);
-    try {
-      const std::unique_lock guard{static_cast<Lock&>(mutex), std::try_to_lock};
-      if (!guard) return old;
-      find_now();  // another caller may have made it just before
-      return found.value && !found.is_due ? *std::move(found.value) : make(true);
-    } catch (const std::exception& error) {
-      detail::call_back(on_error, Error{errc::refresh_failed, error.what()});
-    } catch (...) {
-      if (!std::current_exception()) throw;  // pthread_cancel() ends the thread
-      detail::call_back(on_error, Error{errc::refresh_failed, "an exception of an unknown type"});
-    }
-    return old;
+  auto old = *std::move(found.value);
+  try {
+    const std::unique_lock guard{static_cast<Lock&>(mutex), std::try_to_lock};
+    if (!guard) return old;
+    find_now();  // another caller may have made it just before
+    return found.value && !found.is_due ? *std::move(found.value) : make(true);
+  } catch (const std::exception& error) {
+    detail::call_back(on_error, Error{errc::refresh_failed, error.what()});
+  } catch (...) {
+    if (!std::current_exception()) throw;  // pthread_cancel() ends the thread
+    detail::call_back(on_error, Error{errc::refresh_failed, "an exception of an unknown type"});
   }
-  bool stores = false;
-  if (is_reachable) {
-    try {
-      stores = mutex.acquire(deadline, deadline, is_guarded ? &found.value : nullptr);
-      if (!is_guarded) find_now();
-      if (found.value) return *std::move(found.value);
-    } catch (const Error& error) {
-      without_redis(error);
-    }
-  }
-  return make(stores);
-}
-
-REDIS_LOCK_DEFINITION bool Cache::is_beside_its_lock(const std::string& key,
-                                                     const Options& options) const {
-  const auto& state = *client_.state_;
-  if (!state.is_cluster()) return true;
-  const auto name = prefix_ + key;
-  return state.slot_of(name) == state.slot_of(detail::keys_at(true, name, options).lock);
-}
-
-REDIS_LOCK_DEFINITION std::vector<Reply> Cache::ask(const char* operation, const std::string& name,
-                                                    const detail::Commands& commands,
-                                                    const detail::Deadline& retry_deadline,
-                                                    detail::Cancellation* cancellation) {
-  auto& state = *client_.state_;
-  auto limits = state.limits(state.slot_of(name));
-  limits.deadline = retry_deadline;
-  limits.cancellation = cancellation;
-  return state.perform(operation, name, limits, [&](detail::Connection& connection) {
-    auto replies = connection.exchange(commands);
-    for (const auto& reply : replies) detail::expect_no_error(reply);
-    return replies;
-  });
+  return old;
 }
 
 }  // namespace redis_lock

@@ -1,6 +1,6 @@
 #pragma once
 
-// Definitions of once.hpp, which keeps in a Cache what is done.
+// Definitions of once.hpp, which marks what is done by a value like those of a Cache.
 
 #include <chrono>
 #include <optional>
@@ -25,15 +25,12 @@ inline constexpr const char* once_prefix = "once:";
 
 REDIS_LOCK_DEFINITION Once::Once(Client client, const std::string& name,
                                  std::chrono::milliseconds period, Options options)
-    : ValueLock(client, once_prefix + name, options),
-      cache_(std::move(client), once_prefix),
-      name_(name),
-      period_(period) {
+    : ValueLock(std::move(client), once_prefix + name, options), name_(name), period_(period) {
   require(!name.empty(), "name must not be empty");
   require(period > period.zero(), "period must be positive");
   check_guard(once_prefix + name, once_prefix, options);
   require(
-      cache_.is_beside_its_lock(name, options),
+      is_beside_value(),
       "name: on a cluster it must not contain '}', unless it has a hash tag, and key_prefix must "
       "have none");
 }
@@ -41,9 +38,7 @@ REDIS_LOCK_DEFINITION Once::Once(Client client, const std::string& name,
 REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_wait,
                                                   Cancellation* cancellation) {
   std::optional<std::string> marker;
-  const auto look = [&] {
-    marker = cache_.find(name(), no_expiry, no_expiry, never, cancellation).value;
-  };
+  const auto look = [&] { marker = find(no_expiry, no_expiry, never, cancellation).value; };
   if (!begin_by(FunctionRef<void()>{look}, cancellation)) return Turn::busy;
   if (marker) return Turn::done;
   const bool tries_once = max_wait <= max_wait.zero();
