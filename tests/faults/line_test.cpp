@@ -4,6 +4,7 @@
 #include <mutex>
 #include <thread>
 
+#include "integration/async.hpp"
 #include "role_fault.hpp"
 
 namespace redis_lock_test {
@@ -301,6 +302,22 @@ TEST(TryBehindADeferredRelease, OfAReadingSucceedsForTheWriter) {
     lock.unlock_shared();
     ASSERT_TRUE(lock.try_lock());
     lock.unlock();
+  }
+}
+
+TEST(TryBehindADeferredRelease, OfAReadingSucceedsForTheWriterWithoutAThread) {
+  RoleServers servers{Role::writer};
+  SharedLock lock{servers.clients().front(), "name",
+                  with(&Options::deferred_unlock, true, leased_for(600s))};
+  for (int i = 0; i < 10; ++i) {
+    lock.lock_shared();
+    servers.command("SCRIPT", "FLUSH");
+    servers.redis().command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
+    lock.unlock_shared();
+    Receiver<SharedLock> receiver;
+    async_lock_for(lock, 0s, receiver.callback());
+    const auto given = receiver.get();
+    ASSERT_TRUE(given.guard) << given.error.message();
   }
 }
 

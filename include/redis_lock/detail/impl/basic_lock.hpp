@@ -13,10 +13,12 @@
 #include <redis_lock/basic_lock.hpp>
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/random.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/lock/lock_state.hpp>
 #include <redis_lock/detail/protocol/checked.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/options.hpp>
 
 namespace redis_lock {
@@ -42,12 +44,11 @@ bool without_exceptions(std::error_code& error, Work&& work) noexcept {
 #ifdef __cpp_lib_jthread
 /// Acquires the lock, and blocks until it has (true) or stop is requested (false).
 template <class State>
-[[nodiscard]] bool acquire(State& state, const char* operation, const std::stop_token& token,
-                           std::shared_ptr<Lease> follows = nullptr) {
+[[nodiscard]] bool acquire(State& state, const char* operation, const std::stop_token& token) {
   if (token.stop_requested()) return false;
   Cancellation cancellation;
   const std::stop_callback callback{token, [&] { cancellation.request(); }};
-  return state.acquire(operation, never, never, &cancellation, std::move(follows));
+  return state.acquire(operation, never, never, &cancellation);
 }
 
 /// Returns a token whose stop is requested when what is held is lost, or at once if it is lost by now. If nothing is held, it
@@ -56,7 +57,10 @@ template <class State>
 [[nodiscard]] std::stop_token lost_token(const State& state) {
   const auto lease = state.current();
   if (!lease) return {};
-  state.watch(lease);
+  if (auto* const renewer = state.process().renewer) {  // it reports the loss
+    naming("lost_token", state.name(), [&] { renewer->start(); });
+    renewer->watch(lease);
+  }
   const auto source = lease->template stop_source<std::stop_source>();
   if (lease->loss_reason() != LossReason::none)
     source->request_stop();  // runs the token's callbacks
@@ -152,27 +156,39 @@ void BasicLock<Backend>::throw_if_lost() const {
 
 template <class Backend>
 LossReason BasicLock<Backend>::loss_reason() const noexcept {
-  return state_->loss_reason();
+  const auto lease = state_->latest();
+  return lease ? lease->loss_reason() : LossReason::none;
 }
 
 template <class Backend>
 std::chrono::steady_clock::time_point BasicLock<Backend>::expires_at() const noexcept {
-  return detail::to_steady(state_->owned_until());
+  const detail::CancellationPause no_cancellation;
+  const auto lease = state_->current();
+  if (!lease) return std::chrono::steady_clock::time_point::min();
+  try {
+    // The caller may plan with the result, and a first lease is too short for that.
+    if (lease->is_first.exchange(false) &&
+        lease->expires_at.load() - detail::Time::clock::now() < lease->certain / 2)
+      state_->extend(state_->options().expire);
+  } catch (...) {  // the loop extends it, or reports its loss
+  }
+  return detail::to_steady(lease->owned_until());
 }
 
 template <class Backend>
 bool BasicLock<Backend>::locked() {
-  return state_->owner("locked").has_value();
+  return detail::naming("locked", name(), [this] { return state_->backend().owner(); }).has_value();
 }
 
 template <class Backend>
 std::optional<std::string> BasicLock<Backend>::owner() {
-  return state_->owner("owner");
+  const auto holder = detail::naming("owner", name(), [this] { return state_->backend().owner(); });
+  return holder ? std::optional{std::string(detail::shown(*holder))} : std::nullopt;
 }
 
 template <class Backend>
 bool BasicLock<Backend>::reset() {
-  return state_->reset();
+  return detail::naming("reset", name(), [this] { return state_->backend().reset(); });
 }
 
 template <class Backend>
@@ -182,7 +198,8 @@ const std::string& BasicLock<Backend>::name() const noexcept {
 
 template <class Backend>
 std::string BasicLock<Backend>::id() const {
-  return state_->id();
+  const auto lease = state_->latest();
+  return lease ? std::string(detail::shown(lease->id)) : state_->options().id;
 }
 
 }  // namespace redis_lock

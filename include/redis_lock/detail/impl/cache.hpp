@@ -99,8 +99,8 @@ REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
   const auto* const operation = deadline.at() == never ? "lock" : "try_lock";
   refuse_maker(operation);
   AwaitedValue value{name()};
-  const bool acquired = state().acquire(operation, deadline, retry_deadline, cancellation, nullptr,
-                                        found ? &value : nullptr);
+  const bool acquired =
+      state().acquire(operation, deadline, retry_deadline, cancellation, found ? &value : nullptr);
   if (found) *found = std::move(value.found);
   return acquired;
 }

@@ -18,6 +18,7 @@
 #include <redis_lock/detail/lock/keyspace.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/checked.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/protocol.hpp>
 #include <redis_lock/lock.hpp>
 #include <redis_lock/options.hpp>
@@ -27,12 +28,16 @@ namespace redis_lock {
 
 template <class Backend>
 bool GuardingLock<Backend>::reset(std::string_view holder) {
-  return this->state().reset(holder);
+  return detail::naming("reset", this->name(),
+                        [&] { return this->state().backend().reset(holder); });
 }
 
 template <class Backend>
 std::uint64_t GuardingLock<Backend>::fencing_token() const {
-  return this->state().fencing_token();
+  const auto lease = this->state().latest();
+  if (lease && lease->fencing_token != 0) return lease->fencing_token;
+  throw detail::error_of("fencing_token", this->name(),
+                         {errc::not_owned, "it was not acquired with fencing"});
 }
 
 template <class Backend>

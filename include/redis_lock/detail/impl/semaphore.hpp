@@ -14,6 +14,7 @@
 #include <redis_lock/detail/impl/client.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/checked.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/protocol.hpp>
 #include <redis_lock/options.hpp>
 #include <redis_lock/semaphore.hpp>
@@ -39,12 +40,12 @@ REDIS_LOCK_DEFINITION Semaphore::Semaphore(Client client, std::string name, std:
       permits_(permits) {}
 
 REDIS_LOCK_DEFINITION std::size_t Semaphore::available() {
-  const auto taken = static_cast<std::size_t>(state().taken("available"));
-  return permits_ - std::min(permits_, taken);
+  const auto taken = detail::naming("available", name(), [&] { return state().backend().taken(); });
+  return permits_ - std::min(permits_, static_cast<std::size_t>(taken));
 }
 
 REDIS_LOCK_DEFINITION bool Semaphore::reset(std::string_view holder) {
-  return state().reset(holder);
+  return detail::naming("reset", name(), [&] { return state().backend().reset(holder); });
 }
 
 }  // namespace redis_lock

@@ -5,7 +5,6 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <memory>
 #include <mutex>
 #include <string>
@@ -23,6 +22,7 @@
 #include <redis_lock/detail/lock/lock_state.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/checked.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/protocol.hpp>
 #include <redis_lock/options.hpp>
 #include <redis_lock/shared_lock.hpp>
@@ -36,14 +36,16 @@ class Readings : public std::enable_shared_from_this<Readings>, private Pinned {
  public:
   using State = LockState<SingleServer>;
 
-  /// `waits`: of the writer. They end first, so that no callback of one state waits in another.
-  Readings(const Access& access, const std::string& name, const Options& options,
-           const std::shared_ptr<WaitList>& waits)
-      : make_{[=] { return std::make_unique<State>(access, name, options, waits); }} {}
+  /// The readings share the waits of the `writer`. These end first, so that no callback of one state waits in another.
+  Readings(Access access, const State& writer) : access_(std::move(access)), writer_(writer) {}
 
   /// Returns the state of the calling thread; null if it has none.
   [[nodiscard]] static State* find(ProcessLocal<Readings>& readings) {
-    return readings.is_here() ? readings->find(this_thread_number()) : nullptr;
+    if (!readings.is_here()) return nullptr;
+    auto& all = *readings;
+    const std::lock_guard guard{all.mutex_};
+    const auto found = all.look_up(this_thread_number());
+    return found == all.states_.end() ? nullptr : found->state.get();
   }
   /// Returns the state of this thread, which gets one if it has none. If it is to end a read lock, and holds none, it gets that
   /// of a thread that has ended: a guard has moved here.
@@ -60,7 +62,7 @@ class Readings : public std::enable_shared_from_this<Readings>, private Pinned {
       }
     }
     if (found == states_.end()) found = look_up(0);
-    if (found == states_.end()) found = states_.insert(found, {0, {}, make_()});
+    if (found == states_.end()) found = states_.insert(found, {0, {}, make_state()});
     found->thread = thread;
     found->life = life_of_this_thread();
     return *found->state;
@@ -102,10 +104,11 @@ class Readings : public std::enable_shared_from_this<Readings>, private Pinned {
     return life;
   }
 
-  [[nodiscard]] State* find(std::uint64_t thread) {
-    const std::lock_guard guard{mutex_};
-    const auto found = look_up(thread);
-    return found == states_.end() ? nullptr : found->state.get();
+  [[nodiscard]] std::unique_ptr<State> make_state() const {
+    auto state = std::make_unique<State>(access_, writer_.name(), writer_.options(),
+                                         writer_.process().waits);
+    state->siblings.releasing = [&writer = writer_] { return writer.releasing(); };
+    return state;
   }
   /// Returns the state with this index; null behind the last one. States stay where they are until the end.
   [[nodiscard]] State* at(std::size_t index) {
@@ -117,8 +120,9 @@ class Readings : public std::enable_shared_from_this<Readings>, private Pinned {
                         [thread](const Entry& each) { return each.thread == thread; });
   }
 
-  const std::function<std::unique_ptr<State>()> make_;
-  std::mutex mutex_;  // guards what is below
+  const Access access_;
+  const State& writer_;  // outlives all readings that are in use
+  std::mutex mutex_;     // guards what is below
   States states_;
 };
 
@@ -146,13 +150,14 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
                                   detail::checked_to_share(name, std::move(options)))),
       readings_(*new detail::ProcessLocal<detail::Readings>(
           [this, access = detail::Access{client.state_, detail::Keys::Kind::reading}] {
-            return std::make_shared<detail::Readings>(access, state().name(), state().options(),
-                                                      state().process().waits);
+            return std::make_shared<detail::Readings>(access, state());
           })) {
-  state().check_waits_by([this](const char* operation) {
+  state().siblings.refuse_holder = [this](const char* operation) {
     if (owns_lock_shared()) detail::Readings::find(readings_)->refuse_holder(operation);
-  });
-  state().follow([this] { return readings_.is_here() ? readings_->releasing() : nullptr; });
+  };
+  state().siblings.releasing = [this] {
+    return readings_.is_here() ? readings_->releasing() : nullptr;
+  };
 }
 
 // A callback of the writer may ask for the readings, so it ends before they do. The readings end their own callbacks.
@@ -174,7 +179,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
   detail::ProgramEnd::let_pass();
   if (deadline.at() == detail::never) refuse_writer(operation);
   const detail::OwnReading mine{readings_};
-  return mine->acquire(operation, deadline, retry_deadline, nullptr, state().releasing());
+  return mine->acquire(operation, deadline, retry_deadline);
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::unlock_shared() noexcept {
@@ -203,7 +208,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::lock_shared(std::stop_token token) {
   detail::ProgramEnd::let_pass();
   refuse_writer("lock_shared");
   const detail::OwnReading mine{readings_};
-  return detail::acquire(*mine, "lock_shared", token, state().releasing());
+  return detail::acquire(*mine, "lock_shared", token);
 }
 
 REDIS_LOCK_DEFINITION std::stop_token SharedLock::lost_token_shared() const {
@@ -224,7 +229,8 @@ REDIS_LOCK_DEFINITION void SharedLock::throw_if_lost() const {
 
 REDIS_LOCK_DEFINITION bool SharedLock::reset(std::string_view holder) {
   const detail::OwnReading mine{readings_};
-  return GuardingLock::reset(holder) || mine->reset(holder);
+  return GuardingLock::reset(holder) ||
+         detail::naming("reset", name(), [&] { return mine->backend().reset(holder); });
 }
 
 REDIS_LOCK_DEFINITION ReadLock::ReadLock(Client client, std::string name, Options options)
