@@ -161,10 +161,9 @@ class RawScripts {
       : connection_(endpoint, spin) {
     const auto keys = redis_lock::detail::keys_of(name, {}, kind, permits);
     const std::string id(32, '0');
-    redis_lock::detail::Attempt attempt;
-    attempt.signal_expire = "1000";
+    redis_lock::detail::Attempt attempt{keys, id, "1000"};
     redis_lock::detail::Commands acquire, release;
-    attempt.add_to(acquire, keys, id, "30000");
+    attempt.add_to(acquire, "30000");
     const auto release_call = redis_lock::detail::release_call(keys, id, "1000");
     redis_lock::detail::add_call(release, release_call, true);
     acquire_ = acquire.bytes();
