@@ -80,6 +80,16 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
   EXPECT_FALSE(later->is_lost());
 }
 
+TEST(UnansweredRenewal, MayHaveShortenedALongExtension) {
+  const ImmediateRenewals renewals{[](const auto&, Time) {}};
+  const auto lease = begin_lease(10min);
+  lease->expires_at = Time::clock::now() + 24h;
+  renewals.renewer->watch(lease);
+  renewals.renewer->renew_now();
+  renewals.renewer->start();
+  EXPECT_TRUE(eventually([&] { return lease->expires_at.load() <= Time::clock::now() + 10min; }));
+}
+
 TEST(HeldTime, IsNeverNegative) {
   Lease lease;
   const auto now = Time::clock::now();
