@@ -1,5 +1,6 @@
 // Waits that keep their place in line, step by step: without a server, a thread or a clock.
 
+#include <redis_lock/detail/lock/lookout.hpp>
 #include <redis_lock/detail/protocol/checked.hpp>
 
 #include "one_waiter.hpp"
@@ -147,6 +148,49 @@ TEST_F(InPlace, QueuesBehindItsOwnRelease) {
         << "try_lock()";
     EXPECT_EQ(has_ended, !has_run);
   }
+}
+
+class Looks : public ::testing::Test {
+ protected:
+  /// Looks when that is due, and finds this. Returns what the look has done.
+  std::string_view look(milliseconds left, const Replies& ids = {}) {
+    now = schedule.due();
+    schedule.ask(now, false);
+    schedule.hear(left, ids, now);
+    return schedule.asked;
+  }
+
+  static constexpr milliseconds is_free{-2}, has_called{-3}, has_woken{-4};
+  LookSchedule schedule;
+  Time now{};
+};
+
+TEST_F(Looks, CallAllWaitersBehindADeadHolder) {
+  EXPECT_EQ(look(900ms, {string("dead")}), "look");
+  EXPECT_EQ(schedule.due(), now + 901ms);
+  EXPECT_EQ(look(is_free), "look");
+  EXPECT_EQ(schedule.due(), now + 1ms) << "a waiter may have been woken just now";
+  EXPECT_EQ(look(has_called), "roll");
+  EXPECT_EQ(schedule.due(), now + 4ms) << "those that live queue again";
+  EXPECT_EQ(look(has_woken), "wake");
+  EXPECT_EQ(look(900ms, {string("next")}), "look");
+}
+
+TEST_F(Looks, TakeNoEndOfMinHoldForADeadHolder) {
+  schedule.has_min_hold = true;
+  look(is_free);
+  EXPECT_EQ(schedule.due(), now + 10ms) << "the Client that has kept the key wakes the first";
+  EXPECT_EQ(look(900ms, {string("next")}), "roll") << "which calls no waiter if the lock is held";
+  EXPECT_EQ(schedule.called_at, Time{});
+}
+
+TEST_F(Looks, LeaveAKeptKeyToItsClient) {
+  const Replies kept{string("id\x1fkept")};
+  look(900ms, kept);
+  EXPECT_EQ(schedule.due(), now + 911ms);
+  schedule.wake_ups.insert(now + 800ms);
+  EXPECT_EQ(look(100ms, kept), "wake");
+  EXPECT_EQ(schedule.wake_at(), now + 101ms) << "it came too early";
 }
 
 }  // namespace
