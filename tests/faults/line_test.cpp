@@ -174,6 +174,15 @@ TEST_F(LockInLine, KeepsItsPlaceWhileItsProcessIsPaused) {
   EXPECT_EQ(waiter.exit_code(), 0) << "its wait has failed";
 }
 
+/// The lock stays free, so all waiters are called again and again.
+TEST_F(LockInLine, IsAcquiredAlthoughACallIsNotHeard) {
+  Proxy proxy{server.endpoint()};
+  Lock lock{proxy.uri(), name};
+  proxy.inject("BLPOP", Fault::lose_reply_and_stall);
+  redis.command("SET", key, "dead", "PX", 300);
+  EXPECT_TRUE(lock.try_lock_for(patience));
+}
+
 TEST_F(LockInLine, OnTheSystemClockEndsLikeAnyOther) {
   const auto in = [](milliseconds time) { return std::chrono::system_clock::now() + time; };
   servers.block();

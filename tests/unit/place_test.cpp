@@ -181,7 +181,16 @@ TEST_F(Looks, TakeNoEndOfMinHoldForADeadHolder) {
   look(is_free);
   EXPECT_EQ(schedule.due(), now + 10ms) << "the Client that has kept the key wakes the first";
   EXPECT_EQ(look(900ms, {string("next")}), "roll") << "which calls no waiter if the lock is held";
-  EXPECT_EQ(schedule.called_at, Time{});
+  EXPECT_FALSE(schedule.has_called);
+}
+
+TEST_F(Looks, EndWhenTheValueIsThere) {
+  EXPECT_EQ(look(has_called), "look");
+  EXPECT_TRUE(schedule.wake_ups.empty()) << "each wake-up would call all again, and plan the next";
+  look(is_free);
+  EXPECT_EQ(look(has_called), "roll");
+  EXPECT_EQ(look(has_called), "wake") << "which frees the key";
+  EXPECT_TRUE(schedule.wake_ups.empty());
 }
 
 TEST_F(Looks, LeaveAKeptKeyToItsClient) {
