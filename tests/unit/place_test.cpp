@@ -11,6 +11,7 @@ namespace {
 using redis_lock::Options;
 using ::testing::_;
 using ::testing::ElementsAreArray;
+using ::testing::Pair;
 using namespace redis_lock::detail;
 
 /// Knows when the lock was certainly not granted yet.
