@@ -46,7 +46,7 @@ class OverHiredis : public ::testing::Test {
   }
 
   SocketPair sockets;
-  IncomingReply incoming;
+  redis_lock::Reply incoming;
   const Context context{over(sockets)};
 };
 
@@ -204,7 +204,7 @@ TEST_F(IdleConnection, IsBusyWithWhatWasNotSentOrRead) {
 TEST_F(Poison, LeavesNoPartOfAReplyToTheOwner) {
   sockets.peer_says("*3\r\n:1\r\n");
   {
-    IncomingReply short_lived;
+    redis_lock::Reply short_lived;
     ASSERT_GT(feed(*context), 0);
     ASSERT_FALSE(take_reply(*context, short_lived));
   }

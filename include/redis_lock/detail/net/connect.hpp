@@ -129,26 +129,21 @@ class Resolver {
   /// The addresses of a host, without a port, in the order in which to try them; null: none are known.
   using Addresses = std::shared_ptr<const addrinfo>;
 
- private:
   struct LookUp : Task {
     const Time started = Time::clock::now();
     Addresses found;
   };
-  struct Host {
+  /// The search for the addresses of one host. Does not block.
+  struct Search {
     Addresses known;                  // by the latest look-up that found any
     std::shared_ptr<LookUp> running;  // or over, and not in `known` yet; null: there is none
-  };
+    Time due = never;                 // until when its caller waits for that
 
- public:
-  /// The look-up of one host for one connection. Does not block.
-  class Search {
-   public:
     /// Returns all addresses; null: not yet. If earlier ones are known, returns those if the host cannot be found any more, or
-    /// at due(). Throws Failure if the host is not found, or not in time.
+    /// when it is due. Throws Failure if the host is not found, or not in time.
     [[nodiscard]] Addresses result() const {
-      const auto& [known, running] = host_;
       const bool is_over = !running || running->has_ended();
-      if (!is_over && Time::clock::now() < due_) return nullptr;
+      if (!is_over && Time::clock::now() < due) return nullptr;
       if (running && is_over && (running->has_succeeded() || !known)) {
         running->expect_success();
         return running->found;
@@ -157,14 +152,6 @@ class Resolver {
       throw Failure{errc::connection_failed, "the address of the host was not found in time",
                     Failure::Kind::transient};
     }
-    /// Returns the look-up to wait for; null if there is none.
-    [[nodiscard]] Task* task() const noexcept { return host_.running.get(); }
-    [[nodiscard]] Time due() const noexcept { return due_; }
-
-   private:
-    friend Resolver;
-    Host host_;
-    Time due_ = never;
   };
 
   /// Begins to look up a host. If earlier addresses are known, the look-up has half of the time: the other half is for
@@ -172,12 +159,11 @@ class Resolver {
   /// no thread.
   [[nodiscard]] Search begin(const std::string& host, Time deadline) {
     Search search;
-    if (look_up(host, AI_NUMERICHOST, search.host_.known) == 0) return search;
-    search.host_ = find_out(host);
-    const auto& [known, running] = search.host_;
+    if (look_up(host, AI_NUMERICHOST, search.known) == 0) return search;
+    search = find_out(host);
     const auto now = Time::clock::now();
     const auto half = (std::max(deadline, now) - now) / 2;
-    search.due_ = known && running ? running->started + half : deadline;
+    search.due = search.known && search.running ? search.running->started + half : deadline;
     return search;
   }
 
@@ -207,7 +193,7 @@ class Resolver {
 
   /// Returns the addresses of this host that are known, and the look-up of it that is under way, or begins one. If the
   /// system has no thread for that, there is none, and known addresses must do.
-  [[nodiscard]] Host find_out(const std::string& name) {
+  [[nodiscard]] Search find_out(const std::string& name) {
     const std::lock_guard guard{mutex_};
     auto& host = hosts_[name];
     if (host.running && host.running->has_ended()) {
@@ -226,7 +212,7 @@ class Resolver {
   }
 
   std::mutex mutex_;
-  std::map<std::string, Host> hosts_;  // guarded by mutex_
+  std::map<std::string, Search> hosts_;  // guarded by mutex_
 };
 
 /// Hands a connected socket over to hiredis, which closes it.

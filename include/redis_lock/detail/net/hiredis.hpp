@@ -225,15 +225,6 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
   }
 }
 
-/// Waits until the connection is ready for `events`. Throws timed_out at the deadline, and if the wait is cancelled.
-inline void wait_for(const redisContext& context, short events, Time deadline,
-                     const char* complaint = "no answer within the timeout",
-                     Cancellation* cancellation = nullptr) {
-  if (!is_ready(context.fd, events, deadline, cancellation)) {
-    throw Failure{errc::timed_out, complaint, Failure::Kind::transient};
-  }
-}
-
 /// Calls hiredis to write, or to read if reading may write, as with TLS.
 template <class Call>
 void call_hiredis(redisContext& context, const Call& call) {
@@ -249,32 +240,34 @@ void call_hiredis(redisContext& context, const Call& call) {
   throw complaint.text.empty() ? failure_of(context, error) : failure_of(complaint);
 }
 
-/// Sends the bytes through hiredis, which may have its own way of writing (TLS).
-inline void send_through_hiredis(redisContext& context, std::string_view bytes, Time deadline) {
-  if (::redisAppendFormattedCommand(&context, bytes.data(), bytes.size()) != REDIS_OK) {
+/// Adds the bytes to those that hiredis has to send. It may have its own way of writing (TLS).
+inline void append_to_hiredis(redisContext& context, std::string_view bytes) {
+  if (::redisAppendFormattedCommand(&context, bytes.data(), bytes.size()) != REDIS_OK)
     throw failure_of(context, 0);
-  }
-  for (int done = 0;;) {
-    call_hiredis(context, [&] { return ::redisBufferWrite(&context, &done); });
-    if (done != 0) return;
-    wait_for(context, POLLOUT, deadline);
+}
+/// Has hiredis send as much as the socket takes. Returns whether that was all.
+inline bool flush_hiredis(redisContext& context) {
+  int done = 0;
+  call_hiredis(context, [&] { return ::redisBufferWrite(&context, &done); });
+  return done != 0;
+}
+/// Sends all the bytes through hiredis. Throws timed_out at the deadline.
+inline void send_through_hiredis(redisContext& context, std::string_view bytes, Time deadline) {
+  append_to_hiredis(context, bytes);
+  while (!flush_hiredis(context)) {
+    if (!is_ready(context.fd, POLLOUT, deadline)) throw no_reply();
   }
 }
-
-/// The reply that is being read on a connection. It must outlive the reading.
-struct IncomingReply {
-  Reply reply;
-};
 
 /// Makes hiredis build replies in place. Objects of its own for all their parts were measured at a tenth of the
 /// instructions of lock and unlock.
 struct ReplyBuilder {
   [[nodiscard]] static Reply& place(const redisReadTask& task) {
     if (task.parent) return static_cast<Reply*>(task.parent->obj)->elements.emplace_back();
-    auto& incoming = *static_cast<IncomingReply*>(task.privdata);
-    incoming.reply.text.clear();
-    incoming.reply.elements.clear();
-    return incoming.reply;
+    auto& incoming = *static_cast<Reply*>(task.privdata);
+    incoming.text.clear();
+    incoming.elements.clear();
+    return incoming;
   }
 
   /// Builds one part. Without memory returns null, which hiredis reports.
@@ -309,15 +302,18 @@ struct ReplyBuilder {
     return build(task, Reply::Kind::integer, {}, value);
   }
   static void* nil(const redisReadTask* task) noexcept { return build(task, Reply::Kind::nil); }
-#if HIREDIS_MAJOR >= 1
-  static void* floating(const redisReadTask* task, double, char*, std::size_t) noexcept {
+  template <class... Value>  // a double or a boolean of RESP3
+  static void* other(const redisReadTask* task, Value...) noexcept {
     return build(task, Reply::Kind::other);
   }
-  static void* boolean(const redisReadTask* task, int) noexcept {
-    return build(task, Reply::Kind::other);
-  }
-#endif
   static void leave(void*) noexcept {}
+
+#if HIREDIS_MAJOR >= 1
+  static inline redisReplyObjectFunctions functions{string, array, integer, other,
+                                                    nil,    other, leave};
+#else
+  static inline redisReplyObjectFunctions functions{string, array, integer, nil, leave};
+#endif
 };
 
 #ifdef REDIS_REPLY_PUSH
@@ -355,20 +351,12 @@ constexpr bool deliver_pushes(redisContext&) noexcept { return true; }
 constexpr void deliver_last_pushes(redisContext&) noexcept {}
 #endif
 
-/// Takes the next reply out of what was read. Returns false if it has not come whole. Throws Failure.
-[[nodiscard]] inline bool take_reply(redisContext& context, IncomingReply& incoming) {
+/// Takes the next reply out of what was read. Returns false if it has not come whole: then `incoming` must live until it
+/// has. Throws Failure.
+[[nodiscard]] inline bool take_reply(redisContext& context, Reply& incoming) {
   if (!deliver_pushes(context)) return false;
-  using Build = ReplyBuilder;
-#if HIREDIS_MAJOR >= 1
-  static redisReplyObjectFunctions functions{Build::string,   Build::array, Build::integer,
-                                             Build::floating, Build::nil,   Build::boolean,
-                                             Build::leave};
-#else
-  static redisReplyObjectFunctions functions{Build::string, Build::array, Build::integer,
-                                             Build::nil, Build::leave};
-#endif
   auto& reader = *context.reader;
-  auto* const functions_before = std::exchange(reader.fn, &functions);
+  auto* const functions_before = std::exchange(reader.fn, &ReplyBuilder::functions);
   auto* const data_before = std::exchange(reader.privdata, &incoming);
   void* parsed = nullptr;
   const int result = ::redisGetReplyFromReader(&context, &parsed);
@@ -399,10 +387,17 @@ inline auto feed(redisContext& context) {
   return system::recv(context.fd, &byte, 1, MSG_PEEK | system::no_wait) >= 0 || (errno != EAGAIN);
 }
 
+/// Has hiredis read once. That blocks if the socket does.
+inline void read_by_hiredis(redisContext& context) {
+  if (!is_plain(context)) return call_hiredis(context, [&] { return ::redisBufferRead(&context); });
+  errno = 0;
+  if (::redisBufferRead(&context) != REDIS_OK) throw failure_of(context, errno);
+}
+
 /// Reads what has come, without waiting on a plain socket. Returns whether something has come there. Throws Failure.
 inline bool receive_some(redisContext& context) {
   if (!is_plain(context)) {
-    call_hiredis(context, [&] { return ::redisBufferRead(&context); });
+    read_by_hiredis(context);
     return false;
   }
   const auto count = feed(context);

@@ -63,26 +63,18 @@ class Opening : Pinned {
   }
 
   /// Returns the sockets to wait for before Topology::go_on(). They change with each step.
-  [[nodiscard]] std::vector<pollfd> polled() const {
-    switch (state_) {
-      case State::connecting: return connecting_->polled();
-      case State::shaking: return {handshake_->polled()};
-      case State::greeting: return {connection_->polled()};
-      default: return {};
-    }
-  }
+  [[nodiscard]] const std::vector<pollfd>& polled() const noexcept { return pause_.sockets; }
   /// Returns until when to wait.
-  [[nodiscard]] Time due() const noexcept { return std::min(deadline_, due_of_step()); }
+  [[nodiscard]] Time due() const noexcept { return std::min(deadline_, pause_.due); }
   /// Blocks until there is something to do. If the cancellation is requested, which may be null, ends the time of the caller.
   void wait(Cancellation* cancellation) {
-    auto polled = this->polled();
+    auto polled = pause_.sockets;
     auto until = due();
     const auto wake_up = cancellation ? cancellation->descriptor() : system::no_socket;
-    auto* const task = this->task();
-    if (cancellation && (task || wake_up == system::no_socket))
+    if (cancellation && (pause_.task || wake_up == system::no_socket))
       until = std::min(until, Time::clock::now() + between_looks);
-    if (task) {
-      (void)task->wait_until(until);
+    if (pause_.task) {
+      (void)pause_.task->wait_until(until);
     } else if (polled.empty()) {
       sleep_until(until, cancellation);
     } else {
@@ -94,32 +86,44 @@ class Opening : Pinned {
 
  private:
   friend Topology;
-  enum class State : unsigned char {
-    finding,
-    resolving,
-    connecting,
-    preparing,
-    shaking,
-    greeting,
-    open
+  enum class State : unsigned char { finding, resolving, connecting, preparing, shaking, greeting };
+  /// What a step waits for.
+  struct Pause {
+    Time due = never;
+    Task* task = nullptr;
+    std::vector<pollfd> sockets{};
   };
   static constexpr milliseconds between_looks{20};
 
   /// Goes on as far as is possible. Returns the connection once it can be used; null: not yet. Throws Failure.
   [[nodiscard]] std::unique_ptr<Connection> go_on() {
     try {
-      while (step()) {
-      }
+      if (state_ == State::finding && (way_ != Way::master || find_server())) begin();
+      if (state_ == State::resolving) resolve();
+      if (state_ == State::connecting) connect();
+      if (state_ == State::preparing) prepare();
+      if (state_ == State::shaking && handshake_->go_on()) begin_to_greet();
+      if (state_ == State::greeting && connection_->owes()) greet();
     } catch (const Failure& failure) {
       if (is_left_over_ || state_ == State::finding) throw;
-      throw named(may_pass(failure)
-                      ? Failure{failure.code(), failure.what(), Failure::Kind::transient}
-                      : failure);
+      throw told(failure);
     }
-    if (state_ == State::open) return take();
-    auto* const task = this->task();
+    if (connection_ && !connection_->owes()) return take();
+    pause_ = make_pause();
+    auto* const task = pause_.task;
     if (task && wake_ && std::exchange(notified_by_, task) != task) task->notify(wake_);
     return nullptr;
+  }
+
+  [[nodiscard]] Pause make_pause() const {
+    switch (state_) {
+      case State::finding: return {due_, search_.get()};
+      case State::resolving: return {look_up_.due, look_up_.running.get()};
+      case State::connecting: return {connecting_->due(), nullptr, connecting_->polled()};
+      case State::preparing: return {due_, preparing_.get()};
+      case State::shaking: return {handshake_->due(), nullptr, {handshake_->polled()}};
+      default: return {due_, nullptr, {connection_->polled()}};
+    }
   }
 
   /// Returns whether the next attempt may do better: it reads all certificates anew, and asks for new credentials. Certificates
@@ -130,57 +134,14 @@ class Opening : Pinned {
            (endpoint_.credentials && failure.code() == errc::authentication_failed);
   }
 
-  /// Returns the task to wait for; null: there is none.
-  [[nodiscard]] Task* task() const noexcept {
-    switch (state_) {
-      case State::finding: return search_.get();
-      case State::resolving: return look_up_.task();
-      case State::preparing: return preparing_.get();
-      default: return nullptr;
-    }
-  }
-  [[nodiscard]] Time due_of_step() const noexcept {
-    switch (state_) {
-      case State::resolving: return look_up_.due();
-      case State::connecting: return connecting_->due();
-      case State::shaking: return handshake_->due();
-      default: return due_;
-    }
-  }
-
-  /// Takes one step. Returns false if there is nothing to do now.
-  [[nodiscard]] bool step() {
-    switch (state_) {
-      case State::finding:
-        if (way_ == Way::master && !find_server()) return false;
-        begin();
-        return true;
-      case State::resolving:
-        if (auto addresses = look_up_.result()) {
-          begin_to_connect(std::move(addresses));
-          return true;
-        }
-        return false;
-      case State::connecting: {
-        const auto socket = connecting_->go_on();
-        if (socket == system::no_socket) return false;
-        answered();
-        context_ = context_of(socket, endpoint_);
-        connecting_.reset();
-        due_ = after(Time::clock::now(), topology_.longest_preparation());
-        state_ = State::preparing;
-        return true;
-      }
-      case State::preparing: return prepare();
-      case State::shaking:
-        if (!handshake_->go_on()) return false;
-        handshake_.reset();
-        begin_to_greet();
-        return true;
-      case State::greeting: return greet();
-      case State::open: break;
-    }
-    return false;
+  /// Returns the failure for the caller: without secrets, and with the name of the server if the caller does not add that.
+  [[nodiscard]] Failure told(Failure failure) const {
+    if (state_ == State::greeting)
+      failure = failure.with(without_secrets(failure.what(), endpoint_));
+    if (may_pass(failure)) failure = {failure.code(), failure.what(), Failure::Kind::transient};
+    if (way_ == Way::master) return topology_.could_not_open(server_, failure);
+    if (way_ == Way::elsewhere) return topology_.failed_elsewhere(server_, failure);
+    return failure;
   }
 
   /// Returns whether the server is known.
@@ -189,13 +150,11 @@ class Opening : Pinned {
       preparing_ = topology_.prepare(topology_.endpoint(), false);  // meanwhile
       search_ = topology_.find(slot_);
     }
-    if (search_) {
-      if (!search_->has_ended()) {
-        if (Time::clock::now() < due_) return false;
-        throw topology_.no_answer();
-      }
-      search_->expect_success();
+    if (search_ && !search_->has_ended()) {
+      if (Time::clock::now() < due_) return false;
+      throw topology_.no_answer();
     }
+    if (search_) search_->expect_success();
     server_ = topology_.presumed_server_of(slot_);
     if (topology_.fail_over() && server_ == Address{}) {
       throw Failure{errc::server_error,
@@ -220,36 +179,46 @@ class Opening : Pinned {
     if (endpoint_.unix_socket.empty()) {
       look_up_ = topology_.resolver_.begin(endpoint_.host, due_);
     } else {
-      begin_to_connect(address_of_path(endpoint_.unix_socket));
+      look_up_.known = address_of_path(endpoint_.unix_socket);
     }
   }
 
-  void begin_to_connect(Resolver::Addresses addresses) {
+  void resolve() {
+    auto addresses = look_up_.result();
+    if (!addresses) return;
     asked_at_ = Time::clock::now();
     connecting_.emplace(std::move(addresses), endpoint_.port, due_);
     state_ = State::connecting;
   }
 
-  [[nodiscard]] bool prepare() {
-    if (preparing_ && !preparing_->has_ended()) {
-      if (Time::clock::now() < due_) return false;
+  void connect() {
+    const auto socket = connecting_->go_on();
+    if (socket == system::no_socket) return;
+    answered();
+    context_ = context_of(socket, endpoint_);
+    connecting_.reset();
+    due_ = after(Time::clock::now(), topology_.longest_preparation());
+    state_ = State::preparing;
+  }
+
+  void prepare() {
+    if (!preparing_) return begin_to_greet();
+    if (!preparing_->has_ended()) {
+      if (Time::clock::now() < due_) return;
       throw Failure{errc::timed_out, "certificates and credentials were not there in time",
                     Failure::Kind::transient};
     }
-    if (preparing_) preparing_->expect_success();
-    const auto prepared = preparing_ ? preparing_->prepared : Preparation::of(endpoint_);
+    preparing_->expect_success();
+    const auto& prepared = preparing_->prepared;
     endpoint_.username = prepared.username;
     endpoint_.password = prepared.password;
-    if (endpoint_.tls) {
-      handshake_.emplace(*context_, endpoint_, prepared.tls);
-      state_ = State::shaking;
-    } else {
-      begin_to_greet();
-    }
-    return true;
+    if (!endpoint_.tls) return begin_to_greet();
+    handshake_.emplace(*context_, endpoint_, prepared.tls);
+    state_ = State::shaking;
   }
 
   void begin_to_greet() {
+    handshake_.reset();
     connection_ = std::make_unique<Connection>(std::move(context_), endpoint_);
     state_ = State::greeting;
     auto commands = greeting(endpoint_);
@@ -261,42 +230,26 @@ class Opening : Pinned {
     ask(commands);
   }
 
-  template <class Step>
-  [[nodiscard]] auto without_secrets(const Step& step) const {
-    try {
-      return step();
-    } catch (const Failure& failure) {
-      throw failure.with(detail::without_secrets(failure.what(), endpoint_));
-    }
-  }
-
   /// Sends the commands; if there are none, the connection is open.
   void ask(const Commands& commands) {
-    if (commands.empty()) {
-      connection_->expect_answer();
-      state_ = State::open;
-      return;
-    }
+    if (commands.empty()) return;
     asked_at_ = Time::clock::now();
     due_ = after(asked_at_, endpoint_.command_timeout);
     replies_.clear();
-    first_ = without_secrets([&] { return connection_->begin_exchange(commands, asked_at_); });
+    first_ = connection_->begin_exchange(commands, asked_at_);
   }
 
   /// Reads replies to the greeting, and perhaps asks further questions.
-  [[nodiscard]] bool greet() {
-    return without_secrets([this] {
-      if (!connection_->go_on_exchange(first_, replies_)) {
-        if (Time::clock::now() < due_) return false;
-        throw no_reply();
-      }
-      answered();
-      accept_greeting();
-      accept_ping();
-      if (!introduction_.question().empty()) introduction_.answered(replies_);
-      ask(introduction_.question());
-      return true;
-    });
+  void greet() {
+    if (!connection_->go_on_exchange(first_, replies_)) {
+      if (Time::clock::now() < due_) return;
+      throw no_reply();
+    }
+    answered();
+    accept_greeting();
+    accept_ping();
+    if (!introduction_.question().empty()) introduction_.answered(replies_);
+    ask(introduction_.question());
   }
 
   void answered() { round_trip_ = std::max(round_trip_, Time::clock::now() - asked_at_); }
@@ -336,13 +289,6 @@ class Opening : Pinned {
     return std::move(connection_);
   }
 
-  /// Adds the name of the server to a failure, if the caller does not.
-  [[nodiscard]] Failure named(const Failure& failure) const {
-    if (way_ == Way::master) return topology_.could_not_open(server_, failure);
-    if (way_ == Way::elsewhere) return topology_.failed_elsewhere(server_, failure);
-    return failure;
-  }
-
   Topology& topology_;
   const Way way_;
   const Time since_ = Time::clock::now();
@@ -350,6 +296,7 @@ class Opening : Pinned {
   Time due_ = after(since_, topology_.longest_way());  // end of the present step
   Time asked_at_{};                                    // the server, the latest time
   Time::duration round_trip_{};                        // the longest so far
+  Pause pause_;                                        // by go_on(), when it could not go on
   Slot slot_ = 0;
   std::shared_ptr<Task> search_;  // for the server; null: it is known
   Address server_;
