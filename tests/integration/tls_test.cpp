@@ -5,6 +5,8 @@
 
 #include <hiredis/hiredis_ssl.h>
 
+#include <redis_lock/detail/net/calls.hpp>
+
 #include "support/awaited.hpp"
 #include "support/no_lock_analysis.hpp"
 
@@ -28,6 +30,26 @@ TEST_F(OverTls, AClusterIsReachedAndAsked) {
   expect_to_work(endpoint);
   endpoint.tls->ca_file.clear();
   EXPECT_THAT(refusal(endpoint), HasSubstr("certificate"));
+}
+
+/// A QuorumLock looks for such a reply while other nodes wait for their requests.
+TEST_F(OverTls, LookingForAnOwedReplyDoesNotBlock) {
+  namespace detail = redis_lock::detail;
+  auto at = endpoint();
+  at.command_timeout = 10s;
+  const auto topology =
+      std::make_shared<detail::Topology>(at, std::make_shared<detail::Counters>());
+  detail::Calls calls{at, topology};
+  calls.give_back(topology->connect(0, detail::never));
+  const auto keys = std::make_shared<const detail::Keys>(detail::Keys{"lock:x", "lock-signal:x"});
+  const auto claim = std::make_shared<const detail::Claim>(detail::Claim{keys, "id", "1000"});
+  server.pause();
+  EXPECT_TRUE(calls.defer(keys->lock,
+                          [&] { return std::make_unique<detail::Release>(claim, detail::never); }));
+  const auto connection = calls.take_settled(0);
+  ASSERT_TRUE(connection);
+  EXPECT_NO_THROW(connection->receive_owed()) << "a read that blocks ends with a timeout";
+  server.resume();
 }
 
 TEST_F(TlsFleet, HandsLocksOverWithoutAThread) {

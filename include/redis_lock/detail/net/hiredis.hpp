@@ -394,7 +394,7 @@ inline void read_by_hiredis(redisContext& context) {
   if (::redisBufferRead(&context) != REDIS_OK) throw failure_of(context, errno);
 }
 
-/// Reads what has come, without waiting on a plain socket. Returns whether something has come there. Throws Failure.
+/// Reads what has come on a socket of the library, without waiting. Returns whether something has come on a plain one. Throws Failure.
 inline bool receive_some(redisContext& context) {
   if (!is_plain(context)) {
     read_by_hiredis(context);

@@ -108,7 +108,7 @@ class Opening : Pinned {
       if (is_left_over_ || state_ == State::finding) throw;
       throw told(failure);
     }
-    if (connection_ && !connection_->owes()) return take();
+    if (connection_ && !connection_->owes()) return take();  // the greeting has ended
     pause_ = make_pause();
     auto* const task = pause_.task;
     if (task && wake_ && std::exchange(notified_by_, task) != task) task->notify(wake_);
