@@ -1,5 +1,6 @@
 #include <cstdlib>
 
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -129,6 +130,36 @@ TEST_F(AForkedChild, KeepsNoPlaceInLineForADeadParent) {
   EXPECT_TRUE(are_waiting(0));
   EXPECT_LT(watch.elapsed(), 1500ms) << "its wait went on";
   *is_over = true;
+}
+
+/// Forks a child, and returns how many sockets it has. It is no Child, which may wait for other threads to rest.
+int sockets_of_a_child() {
+  const auto child = ::fork();
+  if (child == 0) {
+    int sockets = 0;
+    for (int number = 0; number < 250; ++number) {
+      struct stat kind {};
+      if (::fstat(number, &kind) == 0 && S_ISSOCK(kind.st_mode)) ++sockets;
+    }
+    ::_exit(sockets);
+  }
+  int status = 0;
+  EXPECT_EQ(::waitpid(child, &status, 0), child);
+  return WEXITSTATUS(status);
+}
+
+TEST_F(AForkedChild, KeepsNoSocketThatIsBeingOpenedOrClosed) {
+  auto endpoint = redis_lock::Endpoint::parse(test_uri());
+  endpoint.max_idle = 0;  // each question has a connection of its own
+  Lock lock{Client{endpoint}, name};
+  const int of_the_test = sockets_of_a_child();
+  std::atomic<bool> is_over{false};
+  std::thread asking{[&] {
+    while (!is_over) (void)error_of([&] { return lock.locked(); });
+  }};
+  for (int i = 0; i < 200 && !HasFailure(); ++i) EXPECT_LE(sockets_of_a_child(), of_the_test);
+  is_over = true;
+  asking.join();
 }
 
 TEST_F(AForkedChild, OfACallbackIsInNone) {

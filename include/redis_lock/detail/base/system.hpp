@@ -221,21 +221,25 @@ inline int at_fork_in_child(void (*function)()) noexcept {
 #endif
 }
 
-/// The functions that exit() calls. The C library guards them with a mutex that a forked child inherits as it is. So fork() waits
-/// while a thread adds one: otherwise the child would hang in its own exit(), or its first lock().
-class ExitFunctions {
- public:
-  static void add(void (*function)()) noexcept {
-    const std::lock_guard guard{mutex_};
-    (void)std::atexit(function);
-  }
-
- private:
+/// A short pause in which fork() waits, so that no child inherits a step that is half done. Only one thread at a time is in one,
+/// and it must not begin a second.
+class ForkPause : Pinned {
   static inline std::mutex mutex_;
 #ifndef _WIN32
   static inline const int registered_ =
       ::pthread_atfork([] { mutex_.lock(); }, [] { mutex_.unlock(); }, [] { mutex_.unlock(); });
 #endif
+  const SignalBlock no_signals_;  // a handler that calls fork() or exit() would wait for ever
+  const std::lock_guard<std::mutex> guard_{mutex_};
+};
+
+/// The functions that exit() calls. The C library guards them with a mutex that a forked child inherits as it is. So fork() waits
+/// while a thread adds one: otherwise the child would hang in its own exit(), or its first lock().
+struct ExitFunctions {
+  static void add(void (*function)()) noexcept {
+    const ForkPause no_fork;
+    (void)std::atexit(function);
+  }
 };
 
 #ifdef _WIN32

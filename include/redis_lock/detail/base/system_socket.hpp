@@ -147,24 +147,48 @@ inline void start_sockets() noexcept {
 #endif
 }
 
+/// Opens a socket for a stream. exec() closes it, no standard stream has its number, and writing to it raises no signal, as far as the system can do that.
+[[nodiscard]] inline Socket open_socket(int family) noexcept {
+#if defined(_WIN32)
+  return checked(::WSASocketW(family, SOCK_STREAM, 0, nullptr, 0,
+                              WSA_FLAG_OVERLAPPED | WSA_FLAG_NO_HANDLE_INHERIT));
+#elif defined(SOCK_CLOEXEC)
+  return above_standard_streams(::socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
+#else  // macOS
+  const Socket socket = above_standard_streams(::socket(family, SOCK_STREAM, 0));
+  const int on = 1;
+  if (socket == no_socket) return socket;
+  ::fcntl(socket, F_SETFD, FD_CLOEXEC);
+  ::setsockopt(socket, SOL_SOCKET, SO_NOSIGPIPE, &on, sizeof on);
+  return socket;
+#endif
+}
+
 /// The sockets that lead to servers. A child of fork() closes its copies of them: otherwise a server would go on to serve the parent
 /// when that is dead.
 class OpenSockets {
 #ifdef _WIN32
  public:
-  static void add(Socket) noexcept {}
-  static void remove(Socket) noexcept {}
+  [[nodiscard]] static Socket open(int family) noexcept { return open_socket(family); }
+  static void close(Socket socket) noexcept { ::closesocket(socket); }
   static void set_waiting(Socket, bool) noexcept {}
   static void end_waits() noexcept {}
 #else
  public:
-  /// If there is no memory, children keep the socket.
-  static void add(Socket socket) noexcept {
+  /// Opens one as open_socket() does. If there is no memory, children keep it.
+  [[nodiscard]] static Socket open(int family) noexcept {
+    const ForkPause no_fork;
+    const auto socket = open_socket(family);
     if (auto* const state = find(socket, true)) *state = State::open;
+    return socket;
   }
-  /// Call it before the socket is closed: another one may have its number then.
-  static void remove(Socket socket) noexcept {
-    if (auto* const state = find(socket, false)) *state = State::none;
+  /// Closes one of them, or any other descriptor.
+  static void close(Socket socket) {
+    auto* const state = find(socket, false);
+    if (!state || *state == State::none) return (void)::close(socket);
+    const ForkPause no_fork;
+    *state = State::none;  // first, because another one may have its number when it is closed
+    ::close(socket);
   }
 
   /// Sets whether the server has been asked to wait.
@@ -181,7 +205,7 @@ class OpenSockets {
  private:
   enum class State : unsigned char { none, open, waiting };
   static constexpr std::size_t part_size = 4096;
-  /// The states of the sockets with so many successive numbers. Without a mutex, which another thread could have during fork().
+  /// The states of the sockets with so many successive numbers. Without a mutex, because each wait sets one.
   using Part = std::array<std::atomic<State>, part_size>;
 
   [[nodiscard]] static std::atomic<State>* find(Socket socket, bool makes_part) noexcept {
@@ -216,31 +240,7 @@ class OpenSockets {
 #endif
 };
 
-/// Opens a socket for a stream. exec() closes it, no standard stream has its number, and writing to it raises no signal, as far as the system can do that.
-[[nodiscard]] inline Socket open_socket(int family) noexcept {
-#if defined(_WIN32)
-  return checked(::WSASocketW(family, SOCK_STREAM, 0, nullptr, 0,
-                              WSA_FLAG_OVERLAPPED | WSA_FLAG_NO_HANDLE_INHERIT));
-#elif defined(SOCK_CLOEXEC)
-  return above_standard_streams(::socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
-#else  // macOS
-  const Socket socket = above_standard_streams(::socket(family, SOCK_STREAM, 0));
-  const int on = 1;
-  if (socket == no_socket) return socket;
-  ::fcntl(socket, F_SETFD, FD_CLOEXEC);
-  ::setsockopt(socket, SOL_SOCKET, SO_NOSIGPIPE, &on, sizeof on);
-  return socket;
-#endif
-}
-
-inline void close_socket(Socket socket) {
-  OpenSockets::remove(socket);
-#ifdef _WIN32
-  ::closesocket(socket);
-#else
-  ::close(socket);
-#endif
-}
+inline void close_socket(Socket socket) { OpenSockets::close(socket); }
 
 /// Ends all that waits for the socket, in any thread.
 inline void shut_down(Socket socket) noexcept { ::shutdown(socket, both_ways); }

@@ -298,10 +298,9 @@ class Connecting : Pinned {
 
   /// Begins with the next address. Returns its socket if it is connected at once; otherwise none.
   [[nodiscard]] system::Socket begin(Time now) {
-    const auto socket = system::open_socket(next_->ai_family);
+    const auto socket = system::OpenSockets::open(next_->ai_family);
     int error = errno;
     if (socket != system::no_socket) {
-      system::OpenSockets::add(socket);
       system::set_waiting(socket, false);
       error = system::connect(socket, *next_, port_);
     }

@@ -118,8 +118,7 @@ struct OpensslUse : Pinned {
 struct ContextCloser {
   void operator()(redisContext* context) const noexcept {
     const CancellationPause no_cancellation;
-    system::OpenSockets::remove(context->fd);
-    ::redisFree(context);
+    system::close_socket(::redisFreeKeepFd(context));
   }
 };
 using Context = std::unique_ptr<redisContext, ContextCloser>;
