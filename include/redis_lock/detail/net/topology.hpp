@@ -305,7 +305,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   /// Keeps it if it is usable: while a slot moves, most commands of a waiter are redirected.
   void keep_stand_in(std::unique_ptr<Connection> connection) {
     if (!connection || !connection->usable()) return;
-    connection->set_waiting(true);
     connection->expect_answer();
     stand_ins_.keep({std::move(connection), Time::clock::now()});
   }

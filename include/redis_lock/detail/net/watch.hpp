@@ -77,7 +77,6 @@ class Listener final : public Loop::Job {
     }
     if (!(connection_ = topology_->go_on(opening_))) return false;
     opening_.reset();
-    connection_->set_waiting(false);
     return true;
   }
 

@@ -168,7 +168,6 @@ class NodeLine {
     asked_.clear();
     if (!connection_) return;
     leaves_work = leaves_work || connection_->owes_releases();
-    if (wake_) connection_->set_waiting(true);
     node.give_back(std::move(connection_), std::exchange(is_silent_, false));
   }
   /// Does that, and forgets what has failed.
@@ -216,7 +215,6 @@ class NodeLine {
     connection_ = node.take();
     if (connection_) {
       stop_opening();
-      if (wake_) connection_->set_waiting(false);
       // An earlier user has left a request, and nothing has come since.
       is_silent_ = connection_->owes() && connection_->silent_since() < now - patience() &&
                    !connection_->stale();
