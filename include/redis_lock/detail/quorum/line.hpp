@@ -119,7 +119,8 @@ class NodeLine {
                                       std::move(each.release));
       });
     }
-    return asked_.empty() ? never : std::min({nudge_.at, stirs_at_, late_at(is_silent_)});
+    if (asked_.empty()) return never;
+    return std::min({wait_.nudge.at, wait_.silent_until, late_at(is_silent_)});
   } catch (const Failure& why) {
     lose(why);
     return Time::min();
@@ -147,7 +148,7 @@ class NodeLine {
       auto* const next = connection_->next(first.from);
       if (!next) return mind_time(now);
       replies_[first.received] = std::move(*next);
-      if (++first.received > 1) nudge_.hurry(now);  // a BLPOP has ended
+      if (++first.received > 1) wait_.nudge.hurry(now);  // a BLPOP has ended
       if (first.received == first.count) accept(now);
     }
     // Sends the releases of earlier users again whose script the server did not know.
@@ -267,8 +268,8 @@ class NodeLine {
     asked.kind = Request::wait;
     system::OpenSockets::set_waiting(connection_->polled().fd, true);
     wait += lateness(whole_seconds);
-    nudge_ = {after(asked.request.sent, wait + milliseconds{1})};
-    stirs_at_ = asked.request.sent + longest_silence;
+    wait_.nudge = {after(asked.request.sent, wait + milliseconds{1})};
+    wait_.silent_until = asked.request.sent + longest_silence;
   }
 
   /// Ends the first request, whose replies have all come.
@@ -277,7 +278,7 @@ class NodeLine {
     asked_.pop_front();
     auto& health = node.health();
     if (done.kind == Request::wait) {
-      nudge_.at = stirs_at_ = never;
+      wait_ = {never};
       system::OpenSockets::set_waiting(connection_->polled().fd, false);
     } else {
       health.round_trips.add(now - done.request.sent);
@@ -339,11 +340,7 @@ class NodeLine {
     return after(request.sent, request.wait + std::max(patience_, is_silent ? least_ : patience_));
   }
   void mind_time(Time now) {
-    if (now >= nudge_.at) connection_->send_nudge(nudge_, now, late_at(true));
-    if (now >= stirs_at_) {
-      stirs_at_ = now + longest_silence;
-      connection_->send_nothing(late_at(true));
-    }
+    connection_->mind(wait_, now);
     if (now < late_at(false)) return;
     const bool was_silent = std::exchange(is_silent_, true);
     if (now >= late_at(true))
@@ -374,7 +371,7 @@ class NodeLine {
       if (each.release) node.deliver(std::move(each.release));
     }
     unsent_ = 0;
-    nudge_.at = stirs_at_ = never;
+    wait_ = {never};
   }
 
   const std::size_t index_;
@@ -392,9 +389,7 @@ class NodeLine {
   Replies replies_;         // to the first of these
   bool is_silent_ = false;  // that one is late
   milliseconds patience_{};
-  Nudge nudge_;  // for a BLPOP
-  Time stirs_at_ =
-      never;  // then something is sent behind it, so that nothing on the way takes the connection for dead
+  ReplyWait wait_{never};  // of a BLPOP: what to send behind it
   unsigned failures_ = 0;  // in a row
 };
 
