@@ -88,7 +88,7 @@ class RoundTrips : Pinned {
   }
   /// Returns the shortest of these; zero before the first.
   [[nodiscard]] Time::duration shortest() const noexcept {
-    auto shortest = longest();
+    auto shortest = latest_.front().load(std::memory_order_relaxed);  // the first that is set
     for (const auto& each : latest_) {
       const auto took = each.load(std::memory_order_relaxed);
       if (took > took.zero()) shortest = std::min(shortest, took);
@@ -129,6 +129,7 @@ class NodeHealth {
       const std::lock_guard guard{mutex_};
       auto& record = failures_[index(request)];
       record = Record{record ? record->since : Time::clock::now(), code, text, kind};
+      has_failures_ = true;
     } catch (const std::exception&) {  // no memory for the text
     }
   }
@@ -136,6 +137,7 @@ class NodeHealth {
   /// Forgets what this request shows to be over: its own failure, and that of one which needs fewer rights. A server that votes is
   /// well again, so what may end by itself has ended.
   void worked(Request request) noexcept {
+    if (!has_failures_) return;
     const std::lock_guard guard{mutex_};
     failures_[index(request)].reset();
     if (request == Request::release) failures_[index(Request::extend)].reset();
@@ -143,6 +145,8 @@ class NodeHealth {
       if (request == Request::vote && failure && failure->kind == Failure::Kind::transient)
         failure.reset();
     }
+    has_failures_ = std::any_of(failures_.begin(), failures_.end(),
+                                [](const auto& failure) { return failure.has_value(); });
   }
 
   /// Returns since when the node fails, with the first failure in the order of Request; nothing if it works.
@@ -182,6 +186,7 @@ class NodeHealth {
 
   mutable std::mutex mutex_;  // guards `failures_`
   std::array<std::optional<Record>, requests> failures_;
+  std::atomic<bool> has_failures_{false};  // saves the mutex for each reply; set with it held
 };
 
 /// Returns whether this reply refuses the request. Some errors are a part of the protocol, and do not.
