@@ -183,6 +183,22 @@ TEST_F(LockInLine, IsAcquiredAlthoughACallIsNotHeard) {
   EXPECT_TRUE(lock.try_lock_for(patience));
 }
 
+/// One of two waiters learns that it is far behind, and pauses. Meanwhile the holder's lease ends, and all are called.
+TEST_F(LockInLine, NeedNotHearACallDuringItsPause) {
+  const auto waits_without_error = [this] {
+    const Client client{server.uri("command_timeout=200ms&retry_for=0ms")};
+    Lock one{client, name}, other{client, name};
+    redis.command("SET", key, "dead", "PX", 300);
+    redis.command("LPUSH", servers.signal(), -250);
+    Receiver<Lock> first, second;
+    async_lock_for(one, 750ms, first.callback());
+    async_lock_for(other, 750ms, second.callback());
+    const auto given = first.get();
+    return !second.get().error && !given.error;
+  };
+  EXPECT_TRUE(eventually(waits_without_error));  // a busy machine may exceed that timeout
+}
+
 TEST_F(LockInLine, OnTheSystemClockEndsLikeAnyOther) {
   const auto in = [](milliseconds time) { return std::chrono::system_clock::now() + time; };
   servers.block();
