@@ -248,6 +248,22 @@ TEST_F(FakeLocks, AreWaitedForWithoutAThread) {
   EXPECT_TRUE(second.get());
 }
 
+TEST_F(FakeLocks, WaitsWithoutAThreadNoticeAnEarlierEnd) {
+  using Guard = std::unique_lock<FakeLock>;
+  Options lasting, brief = Options::without_renewal();
+  lasting.expire = 1h;
+  lasting.min_hold = 100ms;
+  brief.expire = 100ms;
+  std::promise<void> done;
+  const auto holder = make(lasting), dying = make(brief), last = make();
+  holder->lock();
+  redis_lock::async_lock(*dying, [](const Error*, Guard guard) { (void)guard.release(); });
+  redis_lock::async_lock(*last, [&](const Error*, Guard) { done.set_value(); });
+  holder->unlock();
+  EXPECT_EQ(done.get_future().wait_for(20s), std::future_status::ready)
+      << "behind the end of min_hold, and of a shorter lease";
+}
+
 TEST_F(FakeLocks, OnTwoServersOrDatabasesAreTwoLocks) {
   FakeLock here{"redis://one", name}, database{"redis://one/1", name}, server{"redis://two", name};
   here.lock();
