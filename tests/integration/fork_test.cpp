@@ -1,5 +1,6 @@
 #include <cstdlib>
 
+#include <pthread.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
@@ -160,6 +161,25 @@ TEST_F(AForkedChild, KeepsNoSocketThatIsBeingOpenedOrClosed) {
   for (int i = 0; i < 200 && !HasFailure(); ++i) EXPECT_LE(sockets_of_a_child(), of_the_test);
   is_over = true;
   asking.join();
+}
+
+/// What a handler of the application ends in the next fork(). It is registered before those of the library, so it runs behind them.
+std::optional<Client>* ended_by_fork = nullptr;
+[[gnu::constructor(101)]] void register_handler() {
+  const auto prepare = [] {
+    if (ended_by_fork) ended_by_fork->reset();
+  };
+  ::pthread_atfork(prepare, nullptr, nullptr);
+}
+
+TEST_F(AForkedChild, BeginsThoughAHandlerClosesAConnection) {
+  Child parent{[&] {
+    std::optional<Client> own{test_uri()};
+    (void)Lock{*own, name}.locked();
+    ended_by_fork = &own;
+    return Child{[] { return 0; }}.exit_code();
+  }};
+  EXPECT_EQ(parent.exit_code(patience), 0);
 }
 
 TEST_F(AForkedChild, OfACallbackIsInNone) {

@@ -224,13 +224,24 @@ inline int at_fork_in_child(void (*function)()) noexcept {
 /// A short pause in which fork() waits, so that no child inherits a step that is half done. Only one thread at a time is in one,
 /// and it must not begin a second.
 class ForkPause : Pinned {
+ public:
+  /// Goes on without a pause if a fork() does not end within about half a second. A handler of the application that runs inside
+  /// it may wait for this thread, or be the caller.
+  ForkPause() noexcept {
+    for (int i = 0; i < 3000 && !guard_.try_lock(); ++i) {
+      const CancellationPause no_cancellation;
+      std::this_thread::sleep_for(std::chrono::microseconds{100});
+    }
+  }
+
+ private:
   static inline std::mutex mutex_;
 #ifndef _WIN32
   static inline const int registered_ =
       ::pthread_atfork([] { mutex_.lock(); }, [] { mutex_.unlock(); }, [] { mutex_.unlock(); });
 #endif
-  const SignalBlock no_signals_;  // a handler that calls fork() or exit() would wait for ever
-  const std::lock_guard<std::mutex> guard_{mutex_};
+  const SignalBlock no_signals_;  // a handler that calls fork() would wait for ever
+  std::unique_lock<std::mutex> guard_{mutex_, std::defer_lock};
 };
 
 /// The functions that exit() calls. The C library guards them with a mutex that a forked child inherits as it is. So fork() waits
