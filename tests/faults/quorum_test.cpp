@@ -161,16 +161,42 @@ TEST_F(QuorumFault, OfPersistedEmptiedAndFrozenNodesEndsTheMajority) {
   EXPECT_FALSE(first.owns_lock()) << "two certain holders";
 }
 
-TEST_F(QuorumFault, OfAFlushedScriptLeavesNoKeyOnALateNode) {
-  const auto patient = nodes.clients();
-  QuorumLock lock{patient, name, leased_for(60s)}, next{patient, "next"};
-  ASSERT_TRUE(nodes.lock_on_all(lock, key));
-  nodes.command("SCRIPT", "FLUSH");
-  nodes.server(2).pause();
-  lock.unlock();
-  nodes.server(2).resume();
-  next.lock();  // reads the reply to the release
-  EXPECT_TRUE(eventually([&] { return nodes.values(key) == std::vector<std::string>(3); }));
+TEST_F(QuorumFault, OfAFlushedScriptStrandsNoReleaseOfALock) {
+  const auto shared = nodes.clients();
+  QuorumLock quorum{shared, "quorum"};
+  ASSERT_TRUE(nodes.lock_on_all(quorum, "lock:quorum"));
+  quorum.unlock();
+  auto options = leased_for(60s);
+  options.deferred_unlock = true;
+  Lock lock{shared.front(), name, options};
+  for (int i = 0; i < 2; ++i) {  // the first release brings its script along
+    lock.lock();
+    nodes.command("SCRIPT", "FLUSH");
+    lock.unlock();
+  }
+  quorum.lock();  // reads the reply to that
+  EXPECT_TRUE(eventually([&] { return !nodes.redis(0).exists(key); }));
+}
+
+TEST_F(QuorumFault, OfALateNodeLeavesNoKeyBehindTheLastClient) {
+  auto options = leased_for(60s);
+  const auto is_released = [&] {
+    nodes.command("DEL", key);
+    std::optional<QuorumLock> lock{std::in_place, nodes.clients(), name, options};
+    lock->lock();
+    const bool had_key = nodes.redis(2).exists(key);
+    nodes.command("SCRIPT", "FLUSH");
+    nodes.server(2).pause();
+    lock->unlock();
+    lock.reset();
+    nodes.server(2).resume();
+    nodes.redis(2).command("PING");
+    return had_key && nodes.redis(2).integer("PTTL", key) <= options.min_hold.count();
+  };
+  // A node that was slow to grant the lock has no connection for the release: then it is tried again.
+  EXPECT_TRUE(eventually(is_released));
+  options.min_hold = 10s;
+  EXPECT_TRUE(eventually(is_released));
 }
 
 TEST_F(QuorumFault, ThatRefusesTheLastReleaseIsAskedAgain) {

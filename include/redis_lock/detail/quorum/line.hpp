@@ -79,9 +79,7 @@ class NodeLine {
     auto release = request.kind == Kind::release ? lease->release_of(request) : nullptr;
     if (!connection_) return node.deliver(std::move(release));
     const bool ends_wait = release && waits();
-    // A caller of unlock() stays to send the text of the script, should the server not know it.
-    const bool by_digest = !wake_ && lease->nodes.phase() == NodeLeases::Phase::released;
-    asked_.push_back({lease, std::move(request), std::move(release), by_digest});
+    asked_.push_back({lease, std::move(request), std::move(release)});
     ++unsent_;
     if (is_silent_) lease->nodes.silent(index_);
     if (!ends_wait) return;
@@ -93,7 +91,7 @@ class NodeLine {
   /// Returns whether it may still come; if it `is_hurried`, soon.
   [[nodiscard]] bool ask(const Commands& question, Request kind, Time now, bool is_hurried) {
     if (asked_.empty() && !reply && failures_ < 2 && connect(now) == Link::open) {
-      asked_.push_back({nullptr, {Kind::none, {}, now}, nullptr, false, kind, &question});
+      asked_.push_back({nullptr, {Kind::none, {}, now}, nullptr, kind, &question});
       ++unsent_;
     }
     if (connection_) return !asked_.empty() && !(is_hurried && is_silent_);
@@ -193,7 +191,6 @@ class NodeLine {
     QuorumLeasePtr lease;  // null for a question
     NodeRequest request;
     ReleasePtr release;  // until it is sent
-    bool by_digest = false;
     Request kind = Request::release;
     const Commands* question = nullptr;
     std::size_t count = 0, received = 0;  // of its replies
@@ -238,7 +235,8 @@ class NodeLine {
     if (asked.question) {
       commands_.add_again(*asked.question, 0);
     } else if (asked.release) {
-      add_call(commands_, asked.release->call(), asked.by_digest);
+      // With the text of the script: if a late node asks for it, the program may have ended.
+      add_call(commands_, asked.release->call(), false);
     } else if (asked.request.kind == Kind::extend) {
       asked.kind = Request::extend;
       const auto expire = std::to_string(asked.request.lease.count());
@@ -287,11 +285,6 @@ class NodeLine {
     is_silent_ = false;
     failure.reset();
     failures_ = 0;
-    if (done.by_digest && replies_.front().is_error("NOSCRIPT")) {
-      asked_.push_back({done.lease, done.request, done.lease->release_of(done.request)});
-      ++unsent_;
-      return;
-    }
     try {
       const auto answer = answer_to(done);
       if (done.kind == Request::look && done.lease) health.worked(Request::vote);
