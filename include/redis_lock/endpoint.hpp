@@ -121,17 +121,7 @@ struct Endpoint {
   /// held. So a server that replies to waiters, but closes the connection while they wait, does not
   /// end the wait. The waiter retries with a back-off that grows to half a second.
   std::chrono::milliseconds retry_for{5000};
-  /// How long an operation may busy-poll its socket for a reply, before it sleeps until the reply
-  /// arrives. With 0, it never polls. Default 50 µs, at most 1 ms.
-  ///
-  /// If sleeping and waking up take longer than the server needs to reply, polling saves most of
-  /// that time, and costs no more CPU time. Each connection measures both methods, and polls only
-  /// while polling takes at most half as long. It therefore does not poll if the server is far
-  /// away, or if the machine wakes threads quickly.
-  ///
-  /// A waiter that is blocked in Redis never polls. Nor does a process that its affinity or cgroup
-  /// quota limits to one processor, or a process in which as many threads wait for replies as it
-  /// has processors.
+  /// Has no effect, and exists so that programs that set it still compile. Must be from 0 to 1 ms.
   std::chrono::microseconds spin{50};
   /// Maximum number of idle connections that are kept for later operations. Further connections are
   /// closed when their operation ends. With 0, each operation opens its own. By default there is no

@@ -39,7 +39,7 @@ elseif(NOT REDIS_LOCK_VALGRIND)
 endif()
 
 set(programs
-  comparison handoff waiting fairness sharing commands idle shared renewal failover quorum deadlines spin transfers)
+  comparison handoff waiting fairness sharing commands idle shared renewal failover quorum deadlines transfers)
 foreach(program IN LISTS programs)
   redis_lock_benchmark(${program} EXCLUDE_FROM_ALL)
 endforeach()

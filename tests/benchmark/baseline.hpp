@@ -1,6 +1,5 @@
 #pragma once
 
-#include <array>
 #include <atomic>
 #include <chrono>
 #include <memory>
@@ -8,8 +7,6 @@
 #include <string>
 #include <thread>
 #include <utility>
-
-#include <sys/socket.h>
 
 #include <hiredis/hiredis.h>
 
@@ -30,9 +27,8 @@ using RawReply = std::unique_ptr<redisReply, decltype(&freeReplyObject)>;
 /// A blocking hiredis connection for commands that were formatted before.
 class RawConnection {
  public:
-  /// Polls for each reply for up to `spin` before it sleeps.
-  explicit RawConnection(const redis_lock::Endpoint& endpoint, std::chrono::microseconds spin = {})
-      : context_(redis_lock_test::connect_hiredis(endpoint)), spin_(spin) {}
+  explicit RawConnection(const redis_lock::Endpoint& endpoint)
+      : context_(redis_lock_test::connect_hiredis(endpoint)) {}
 
   /// Goes out in one write with the next receive().
   void append(const std::string& formatted) {
@@ -40,7 +36,6 @@ class RawConnection {
   }
   RawReply receive() {
     void* reply = nullptr;
-    if (spin_.count() > 0) poll();
     if (redisGetReply(context_.get(), &reply) != REDIS_OK)
       throw std::runtime_error(context_->errstr);
     return {static_cast<redisReply*>(reply), freeReplyObject};
@@ -63,22 +58,7 @@ class RawConnection {
     }
   }
 
-  void poll() {
-    auto* const context = context_.get();
-    flush();
-    if (context->reader->pos < context->reader->len) return;
-    std::array<char, 4096> bytes;
-    for (const auto end = std::chrono::steady_clock::now() + spin_;
-         std::chrono::steady_clock::now() < end;) {
-      const auto count = ::recv(context->fd, bytes.data(), bytes.size(), MSG_DONTWAIT);
-      if (count <= 0) continue;
-      redisReaderFeed(context->reader, bytes.data(), static_cast<std::size_t>(count));
-      return;
-    }
-  }
-
   redis_lock_test::Context context_;
-  std::chrono::microseconds spin_;
 };
 
 /// The protocol's keys, id and lease, as long as those of the library.
@@ -122,9 +102,8 @@ struct RawTerms {
 /// the SET, and makes it the very commands of the library.
 class RawLock {
  public:
-  RawLock(const redis_lock::Endpoint& endpoint, const RawTerms& terms, bool with_ttl = false,
-          std::chrono::microseconds spin = {})
-      : connection_(endpoint, spin),
+  RawLock(const redis_lock::Endpoint& endpoint, const RawTerms& terms, bool with_ttl = false)
+      : connection_(endpoint),
         set_(terms.set() + (with_ttl ? terms.ttl() : "")),
         release_(terms.release()),
         extend_(terms.extend()),
@@ -158,8 +137,8 @@ class RawScripts {
   using Keys = redis_lock::detail::Keys;
 
   RawScripts(const redis_lock::Endpoint& endpoint, const std::string& name, Keys::Kind kind,
-             std::size_t permits, std::chrono::microseconds spin = {})
-      : connection_(endpoint, spin) {
+             std::size_t permits)
+      : connection_(endpoint) {
     const auto keys = redis_lock::detail::keys_of(name, {}, kind, permits);
     const std::string id(32, '0');
     redis_lock::detail::AcquireAttempt attempt{keys, id, "1000"};

@@ -104,12 +104,9 @@ double time_of_cycle(AnyLock& lock) {
 void measure_alone(Transport transport) {
   const RedisServer server{transport};
   const auto endpoint = server.endpoint();
-  auto without_spin = endpoint;
-  without_spin.spin = 0us;
   const std::vector<Candidate> candidates{
       {"raw", [&] { return make_any<RawLock>(endpoint, RawTerms{"raw"}); }},
       library("redis_lock", endpoint),
-      library("redis_lock spin=0", without_spin),
 #ifdef REDIS_LOCK_WITH_REDMUTEX
       red_mutex_without_sleep(endpoint),
       red_mutex(endpoint),

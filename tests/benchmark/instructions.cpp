@@ -18,7 +18,7 @@ double collected(const RedisServer& server, const std::string& what, int cycles)
   std::string output = (std::filesystem::temp_directory_path() / "callgrind.XXXXXX").string();
   ::close(::mkstemp(output.data()));
   const auto command = "valgrind --tool=callgrind --callgrind-out-file='" + output + "' '" +
-                       REDIS_LOCK_CYCLE "' '" + server.uri("spin=0") + "' " + what + " " +
+                       REDIS_LOCK_CYCLE "' '" + server.uri() + "' " + what + " " +
                        std::to_string(cycles) + " >'" + output + ".log' 2>&1";
   const int status = std::system(command.c_str());
   double instructions = 0;

@@ -1,6 +1,5 @@
 /// Single operations of one thread, each against its baseline: a few of the two by turns, so that what slows
-/// the machine slows both. A sample is the ratio of the medians of one repetition. Each with Endpoint::spin of 0
-/// and, under a figure that begins with spin_, with its default; then the CPU of the client, too.
+/// the machine slows both. A sample is the ratio of the medians of one repetition.
 
 #include <iostream>
 
@@ -106,19 +105,12 @@ std::string guarded_set(const std::string& id) {
   return listener.heard;
 }
 
-enum class Waiting { asleep, spinning };
-
 /// Registers one comparison; `make` gets the server's endpoint, and makes the pair when it is run.
 template <class Make>
-void register_comparison(std::string figure, const RedisServer& server, Transport transport,
-                         Make make, Waiting waiting) {
+void register_comparison(const std::string& figure, const RedisServer& server, Transport transport,
+                         Make make) {
   const std::string where = name_of(transport);
-  auto endpoint = server.endpoint();
-  if (waiting == Waiting::asleep) {
-    endpoint.spin = 0us;
-  } else {
-    figure.insert(0, "spin_");
-  }
+  const auto endpoint = server.endpoint();
   benchmark::RegisterBenchmark(
       (figure + "/" + where).c_str(),
       [=](benchmark::State& state) { make(state, figure, where, endpoint); })
@@ -161,30 +153,28 @@ using Text = std::string;
 
 /// Registers all comparisons on a server.
 void add_all(const RedisServer& server, Transport transport) {
-  const auto add = [&](const char* figure, const std::vector<Waiting>& ways, auto make) {
-    for (const auto waiting : ways) register_comparison(figure, server, transport, make, waiting);
+  const auto add = [&](const char* figure, auto make) {
+    register_comparison(figure, server, transport, make);
   };
-  const std::vector asleep{Waiting::asleep}, spinning{Waiting::spinning};
-  const std::vector both{Waiting::asleep, Waiting::spinning};
 
-  add("uncontended", both, [](State& state, Text figure, Text where, Endpoint at) {
+  add("uncontended", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-1"}};
     Lock lock{Client{at}, "baseline-2"};
     compare_cycles(state, figure, where, baseline, lock);
   });
-  add("deferred", both, [](State& state, Text figure, Text where, Endpoint at) {
+  add("deferred", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-1"}};
     Lock lock{Client{at}, "baseline-2", deferred()};
     compare_cycles(state, figure, where, baseline, lock);
   });
-  add("try_lock_busy", both, [](State& state, Text figure, Text where, Endpoint at) {
+  add("try_lock_busy", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-3"}};
     Lock holder{Client{at}, "baseline-3"}, lock{Client{at}, "baseline-3"};
     holder.lock();
     compare(
         state, figure, where, [&] { (void)baseline.try_lock(); }, [&] { (void)lock.try_lock(); });
   });
-  add("extend", both, [](State& state, Text figure, Text where, Endpoint at) {
+  add("extend", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-1"}};
     Lock lock{Client{at}, "baseline-2"};
     baseline.lock();
@@ -193,7 +183,7 @@ void add_all(const RedisServer& server, Transport transport) {
         state, figure, where, [&] { baseline.extend(); }, [&] { lock.extend(); });
     baseline.unlock();
   });
-  add("guarded_set", both, [](State& state, Text figure, Text where, Endpoint at) {
+  add("guarded_set", [](State& state, Text figure, Text where, Endpoint at) {
     Lock lock{Client{at}, "baseline-2"};
     lock.lock();
     RawConnection baseline{at};
@@ -202,48 +192,38 @@ void add_all(const RedisServer& server, Transport transport) {
         state, figure, where, [&] { baseline.call(set); }, [&] { lock.guarded_set("value", "1"); });
   });
 
-  // A reading and a permit, over the same scripts; the baseline always polls, if it does.
-  add("reading_over_raw", both, [](State& state, Text figure, Text where, Endpoint at) {
-    RawScripts baseline{at, "baseline-1", RawScripts::Keys::Kind::reading, 0, at.spin};
+  // A reading and a permit, over the same scripts.
+  add("reading_over_raw", [](State& state, Text figure, Text where, Endpoint at) {
+    RawScripts baseline{at, "baseline-1", RawScripts::Keys::Kind::reading, 0};
     ReaderLock lock{Client{at}, "baseline-2"};
     compare_cycles(state, figure, where, baseline, lock);
   });
-  add("permit_over_raw", both, [](State& state, Text figure, Text where, Endpoint at) {
-    RawScripts baseline{at, "baseline-1", RawScripts::Keys::Kind::permit, 4, at.spin};
+  add("permit_over_raw", [](State& state, Text figure, Text where, Endpoint at) {
+    RawScripts baseline{at, "baseline-1", RawScripts::Keys::Kind::permit, 4};
     redis_lock::Semaphore lock{Client{at}, "baseline-2", 4};
     compare_cycles(state, figure, where, baseline, lock);
   });
 
-  add("raw", spinning, [](State& state, Text figure, Text where, Endpoint at) {
-    RawLock baseline{at, RawTerms{"baseline-1"}};
-    RawLock lock{at, RawTerms{"baseline-2"}, false, at.spin};
-    compare_cycles(state, figure, where, baseline, lock);
-  });
-  add("over_raw", spinning, [](State& state, Text figure, Text where, Endpoint at) {
-    RawLock baseline{at, RawTerms{"baseline-1"}, false, at.spin};
-    Lock lock{Client{at}, "baseline-2"};
-    compare_cycles(state, figure, where, baseline, lock);
-  });
-  add("uncontended_same_commands", asleep, [](State& state, Text figure, Text where, Endpoint at) {
+  add("uncontended_same_commands", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-1"}, true};
     Lock lock{Client{at}, "baseline-2"};
     compare_cycles(state, figure, where, baseline, lock);
   });
-  add("deferred_raw", asleep, [](State& state, Text figure, Text where, Endpoint at) {
+  add("deferred_raw", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-1"}};
     RawDeferredLock lock{at, RawTerms{"baseline-2"}};
     compare_cycles(state, figure, where, baseline, lock);
   });
-  add("deferred_spaced", asleep, [](State& state, Text figure, Text where, Endpoint at) {
+  add("deferred_spaced", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-1"}};
     Lock lock{Client{at}, "baseline-2", deferred()};
     compare_cycles(state, figure, where, baseline, lock, work_for_100_us);
   });
-  add("stats", asleep, [](State& state, Text, Text where, Endpoint at) {
+  add("stats", [](State& state, Text, Text where, Endpoint at) {
     Lock lock{Client{at}, "baseline-2"};
     weigh_counting(state, where, lock);
   });
-  add("borrowed", asleep, [](State& state, Text figure, Text where, Endpoint at) {
+  add("borrowed", [](State& state, Text figure, Text where, Endpoint at) {
     RawLock baseline{at, RawTerms{"baseline-1"}};
     const auto context = redis_lock_test::connect_hiredis(at);
     Lock lock{context.get(), "baseline-2"};

@@ -32,21 +32,6 @@ FIGURES = {
     "try_lock_busy": ("try_lock of a held lock, relative to raw SET", None, None),
     "extend": ("extend, relative to raw EVALSHA", None, None),
     "guarded_set": ("guarded_set, relative to its raw EVAL", None, None),
-    "spin_uncontended": ("lock+unlock with the default spin, relative to raw SET+EVALSHA", AT_MOST, 0.5),
-    "spin_uncontended_cpu": ("the same: CPU of the client", AT_MOST, 1.05),
-    "spin_raw": ("raw SET+EVALSHA that always polls, relative to raw SET+EVALSHA", None, None),
-    "spin_raw_cpu": ("the same: CPU of the client", None, None),
-    "spin_over_raw": ("lock+unlock with the default spin, relative to raw SET+EVALSHA that always polls", AT_MOST, 1.12),
-    "spin_deferred": ("lock+unlock with spin and deferred_unlock, relative to raw SET+EVALSHA", AT_MOST, 0.4),
-    "spin_try_lock_busy": ("try_lock of a held lock with spin, relative to raw SET", AT_MOST, 0.55),
-    "spin_extend": ("extend with spin, relative to raw EVALSHA", AT_MOST, 0.55),
-    "spin_guarded_set": ("guarded_set with spin, relative to its raw EVAL", AT_MOST, 0.55),
-    "spin_far": ("server far away: lock+unlock with spin, relative to spin=0", AT_MOST, 1.02),
-    "spin_far_cpu": ("the same: CPU of the client", AT_MOST, 1.05),
-    "spin_threads": ("a lock for each thread: cycles a second with spin, relative to spin=0", AT_LEAST, 1.0),
-    "spin_one_processor": ("one processor: time with spin, relative to spin=0", AT_MOST, 1.02),
-    "spin_handoff": ("hand-off with spin, relative to spin=0", AT_MOST, 1.03),
-    "spin_p99_wait": ("99th percentile of the waits with spin, relative to spin=0", AT_MOST, 1.03),
     "handoff_over_wake_up": ("hand-off, relative to LPUSH→BLPOP", AT_MOST, 1.6),
     "handoff_over_raw": ("hand-off, relative to raw BLPOP,SET,PTTL+EVALSHA", AT_MOST, 1.1),
     "p99_wait": ("8 threads: 99th percentile of the waits, relative to 7 × (section + hand-off)", AT_MOST, 1.3),
@@ -58,8 +43,6 @@ FIGURES = {
     "transfers_multi_lock": ("the same with MultiLock", AT_LEAST, 0.9),
     "reading_over_raw": ("lock_shared+unlock_shared, relative to raw EVALSHA+EVALSHA of the same scripts", AT_MOST, 1.15),
     "permit_over_raw": ("acquire+release of a Semaphore, relative to raw EVALSHA+EVALSHA of the same scripts", AT_MOST, 1.15),
-    "spin_reading_over_raw": ("lock_shared+unlock_shared with the default spin, relative to the same that always polls", AT_MOST, 1.15),
-    "spin_permit_over_raw": ("acquire+release with the default spin, relative to the same that always polls", AT_MOST, 1.15),
     "entry_over_wake_ups": ("a writer leaves: until the last of k readers has entered, relative to k × LPUSH→BLPOP", AT_MOST, 1.0),
     "entry_in_scripts": ("the same: time of the server in their scripts, relative to k × LPUSH→BLPOP", None, None),
     "entry_us": ("the same, µs", None, None),
@@ -233,8 +216,7 @@ NOT_MEASURED = "not measured"
 
 def uncontended_table(with_red_mutex):
     locks = [("Raw hiredis: `SET NX PX`, then the release script", "raw"),
-             ("redis_lock: `lock()` and `unlock()`", "redis_lock"),
-             ("redis_lock with `spin = 0`: `lock()` and `unlock()`", "redis_lock spin=0")]
+             ("redis_lock: `lock()` and `unlock()`", "redis_lock")]
     if with_red_mutex:
         locks += [("`RedMutex`: `try_lock()` and `unlock()`", "RedMutex try_lock"),
                   ("`RedMutex`: `lock()`, which sleeps first, and `unlock()`", "RedMutex")]

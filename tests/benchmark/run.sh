@@ -22,7 +22,7 @@ results=build/benchmark
 binaries=build/gcc/tests/benchmark
 published_parts=(comparison operations handoff waiting fairness transfers deadlines commands shared renewal
   failover quorum compile_time)
-all_parts=("${published_parts[@]}" spin sharing idle instructions profile compile_ratio)
+all_parts=("${published_parts[@]}" sharing idle instructions profile compile_ratio)
 source tests/support/install_missing.sh
 
 # result <figure> <case> <sample>...: prints one line of JSON, as the benchmark programs do.
@@ -121,7 +121,7 @@ operations() {
 
 # measure <part>: prints the results of the part.
 measure() {
-  local sharing_operations='^(spin_)?(reading|permit)_'
+  local sharing_operations='^(reading|permit)_'
   case $1 in
     compile_time | compile_ratio | profile) "$1" ;;
     operations)

@@ -101,8 +101,6 @@ if(is_gcc AND NOT CMAKE_CXX_FLAGS MATCHES "sanitize")
   redis_lock_test(redis_lock_system_calls_test
     FRAMEWORK gtest LABEL integration SOURCES system_calls_test.cpp TIMEOUT 180 PARTS "system_calls=*")
   target_link_libraries(redis_lock_system_calls_test PRIVATE ${CMAKE_DL_LIBS})
-  # Whether polling pays is learned from times, which other tests would disturb.
-  set_tests_properties(integration.system_calls PROPERTIES RUN_SERIAL TRUE)
 endif()
 # All of them once more, as a user who may do no more than docs/deploying.md says; in four parts that run at
 # the same time. In one preset: what the server refuses does not depend on the compiler.

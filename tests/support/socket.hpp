@@ -62,7 +62,7 @@ inline std::string address_of(const redis_lock::Endpoint& endpoint) {
   return endpoint.host + ':' + std::to_string(endpoint.port);
 }
 
-/// The URI of an endpoint for a user, such as "name:password", with `parameters` ("spin=0&…") behind.
+/// The URI of an endpoint for a user, such as "name:password", with `parameters` ("max_idle=0&…") behind.
 inline std::string uri_of(const redis_lock::Endpoint& endpoint, const std::string& user,
                           const std::string& parameters) {
   const auto* const scheme = !endpoint.unix_socket.empty() ? "unix://"

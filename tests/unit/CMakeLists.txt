@@ -1,7 +1,7 @@
 # Processes, signals and groups of processors as POSIX and Linux have them.
 set(of_posix "")
 if(NOT WIN32)
-  set(of_posix process_local_test.cpp processors_test.cpp sigpipe_test.cpp thread_test.cpp)
+  set(of_posix process_local_test.cpp sigpipe_test.cpp thread_test.cpp)
 endif()
 
 # What needs no server: the waiting algorithm over an in-memory Redis, and the parts on their own.
@@ -29,7 +29,7 @@ set(sources
   shared_acquisition_test.cpp
   block_time_test.cpp
   slot_map_test.cpp
-  spin_test.cpp
+  round_trips_test.cpp
   task_test.cpp
   wait_monitor_test.cpp
   ${of_posix}

@@ -166,17 +166,6 @@ namespace redis_lock::detail::system {
   return std::chrono::steady_clock::now().time_since_epoch();
 }
 
-/// Returns the number of processors on which the calling thread may run, or 1 if that is unknown.
-[[nodiscard]] inline int allowed_processors() noexcept {
-#if defined(__linux__)
-  cpu_set_t allowed;
-  CPU_ZERO(&allowed);
-  return ::sched_getaffinity(0, sizeof allowed, &allowed) == 0 ? CPU_COUNT(&allowed) : 1;
-#else
-  return std::max(1, static_cast<int>(std::thread::hardware_concurrency()));
-#endif
-}
-
 /// Gives the calling thread the normal scheduling policy, and the CPU affinity and nice value of
 /// the main thread, as far as the system permits. On Linux, a thread would otherwise keep those of
 /// the thread that started it. Does nothing on other systems.
@@ -304,8 +293,6 @@ struct ExitFunctions {
 #ifdef _WIN32
 
 using StandardStreamGuard = NothingToBlock;
-/// Always returns an empty string, because Windows has no files such as those in /proc.
-[[nodiscard]] inline std::string read_small_file(const std::string&) { return {}; }
 
 #else
 
@@ -365,17 +352,6 @@ class StandardStreamGuard : Pinned {
     if (guards_.exchange(0) > 0) close_placeholders();
   });
 };
-
-/// Returns up to the first 4096 bytes of a file, such as one in /proc. Returns an empty string if
-/// the file cannot be read.
-[[nodiscard]] inline std::string read_small_file(const std::string& path) {
-  const int file = above_standard_streams(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-  if (file < 0) return {};
-  std::array<char, 4096> bytes;
-  const auto count = ::read(file, bytes.data(), bytes.size());
-  ::close(file);
-  return count > 0 ? std::string(bytes.data(), static_cast<std::size_t>(count)) : std::string{};
-}
 
 #endif
 

@@ -2,14 +2,11 @@
 
 // Starting and identifying threads.
 
-#include <algorithm>
 #include <atomic>
 #include <cstdint>
 #include <functional>
-#include <limits>
 #include <memory>
 #include <string>
-#include <string_view>
 #include <system_error>
 #include <thread>
 #include <utility>
@@ -20,49 +17,6 @@
 #include <redis_lock/error.hpp>
 
 namespace redis_lock::detail {
-
-/// Returns the CPU quota of this process in processors, which may be fractional, or infinity if
-/// there is no limit. The quota is the lowest of the process's cgroups and their ancestors: cpu.max
-/// in version 2, and cpu.cfs_quota_us in version 1. See cgroups(7).
-[[nodiscard]] inline double cgroup_quota(const std::string& groups_file = "/proc/self/cgroup",
-                                         const std::string& mount = "/sys/fs/cgroup") {
-  double least = std::numeric_limits<double>::infinity();
-  const auto groups = system::read_small_file(groups_file);
-  for (std::string_view rest = groups; !rest.empty();) {
-    const auto line = rest.substr(0, rest.find('\n'));  // number:controllers:path
-    rest.remove_prefix(std::min(rest.size(), line.size() + 1));
-    const auto first = line.find(':'), second = line.find(':', first + 1);
-    if (second == line.npos) continue;
-    const auto controllers = line.substr(first + 1, second - first - 1);
-    const bool is_version_2 = controllers.empty();
-    if (!is_version_2 && (',' + std::string(controllers) + ',').find(",cpu,") == line.npos)
-      continue;
-    for (auto end = line.size(); end != line.npos; end = line.rfind('/', end - 1)) {
-      auto folder = mount;
-      folder.append(is_version_2 ? "" : "/cpu").append(line.substr(second + 1, end - second - 1));
-      // "max" and -1 stand for no limit.
-      std::string limit;
-      for (const auto* file : {"/cpu.max", "/cpu.cfs_quota_us", "/cpu.cfs_period_us"})
-        limit += system::read_small_file(folder + file);
-      char* period = nullptr;
-      const double quota = std::strtod(limit.c_str(), &period);
-      const double each = std::strtod(period, nullptr);
-      if (quota > 0 && each > 0) least = std::min(least, quota / each);
-    }
-  }
-  return least;
-}
-
-/// Returns the number of processors that the calling thread can use, given its affinity and the
-/// cgroup quota; at least 1. The first call reads and caches the quota. If pthread_cancel() ends
-/// that call, a file descriptor leaks.
-[[nodiscard]] inline int usable_processors() {
-  static std::atomic<double> known{0};  // 0 until the quota has been read
-  double quota = known.load(std::memory_order_relaxed);
-  if (quota == 0) known = quota = cgroup_quota();
-  const double count = system::allowed_processors();
-  return static_cast<int>(std::max(1.0, std::min(count, quota)));
-}
 
 /// Returns a non-zero number that identifies the calling thread. Unlike a std::thread::id, it is
 /// never reused within the process.

@@ -175,11 +175,6 @@ class NodeChannel {
     if (wake_ || state_ == State::backing_off) return std::nullopt;
     return pollfd{connect_notifier_->descriptor(), POLLIN, 0};
   }
-  /// Returns the policy that decides whether to busy-poll for the reply. Returns null if no request
-  /// is pending, or a BLPOP is.
-  [[nodiscard]] SpinPolicy* spin_policy() const noexcept {
-    return asked_.empty() || is_blocked() ? nullptr : &connection_->spin_policy;
-  }
   /// Reads the replies that have arrived, passes them to their leases, and handles timeouts.
   void receive() try {
     if (connect_notifier_ && connect_notifier_->take()) connect_at_ = Time::min();
@@ -237,8 +232,6 @@ class NodeChannel {
   std::optional<Reply> reply;
   /// Set by a blocking caller when its poll() has found the socket ready.
   bool is_ready = false;
-  /// Whether a blocking caller busy-polls this channel before it sleeps.
-  bool is_polled = false;
   /// Whether the I/O loop must maintain the node's connections soon: a returned connection has
   /// unconfirmed releases, or a connection was requested that this channel may never take.
   bool needs_maintenance = false;

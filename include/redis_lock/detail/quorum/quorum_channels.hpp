@@ -103,10 +103,7 @@ class QuorumChannels : Pinned {
   /// Sends the queued requests. Returns the time at which to call receive() if no reply arrives.
   [[nodiscard]] Time send() {
     auto due = never;
-    for (auto& channel : channels_) {
-      if (channel.has_unsent()) spin_.reset();
-      due = std::min(due, channel.send());
-    }
+    for (auto& channel : channels_) due = std::min(due, channel.send());
     return due;
   }
   /// Reads the replies that have arrived, and passes them to their leases.
@@ -122,17 +119,9 @@ class QuorumChannels : Pinned {
     return polled_;
   }
   /// Blocks until a channel is ready, `time` is reached, or `cancellation`, which may be null, is
-  /// requested. Busy-polls first if the SpinPolicy of a connection recommends that.
+  /// requested.
   void wait_until(Time time, Cancellation* cancellation) {
-    auto now = Time::clock::now();
-    const bool is_first = !spin_;
-    if (is_first) spin_.emplace(now);
-    bool polls = false;
-    for (auto& channel : channels_) {
-      auto* const spin_policy = channel.spin_policy();
-      channel.is_polled = spin_policy && (is_first ? spin_->join(*spin_policy) : channel.is_polled);
-      polls = polls || channel.is_polled;
-    }
+    const auto now = Time::clock::now();
     auto& all = polled();
     if (cancellation) all.push_back({cancellation->descriptor(), POLLIN, 0});
     const auto is_missing = [](const pollfd& one) { return one.fd == system::no_socket; };
@@ -140,19 +129,11 @@ class QuorumChannels : Pinned {
     if (missing != all.end()) time = std::min(time, now + poll_interval);
     all.erase(missing, all.end());
     if (cancellation && cancellation->requested()) return;
-    for (;; now = Time::clock::now()) {
-      polls = polls && now < time && !spin_->is_over();
-      if (poll(all.data(), all.size(), polls ? milliseconds::zero() : time_until(time, now))) break;
-      if (!polls) return;
-    }
+    if (!poll(all.data(), all.size(), time_until(time, now))) return;
     auto found = all.begin();
     for (auto& channel : channels_) {
       const auto one = channel.polled();
       channel.is_ready = one && !is_missing(*one) && (found++)->revents != 0;
-      const bool is_fair =
-          channel.is_polled || !polls;  // not found while spinning for another node
-      if (channel.is_ready && is_fair && channel.spin_policy())
-        spin_->learn(*channel.spin_policy(), channel.is_polled);
     }
   }
 
@@ -170,7 +151,6 @@ class QuorumChannels : Pinned {
   /// Returns all connections to their pools, and clears the recorded failures.
   void return_all() noexcept {
     for (auto& channel : channels_) channel.reset();
-    spin_.reset();
   }
 
   /// Returns the number and address of node `i`, for error messages.
@@ -268,8 +248,6 @@ class QuorumChannels : Pinned {
   /// One channel for each node, possibly followed by the second channel of a queued waiter.
   std::vector<NodeChannel> channels_;
   std::vector<pollfd> polled_;
-  /// The busy-polling phase since the latest request was sent. Empty before the first wait.
-  std::optional<SpinWait> spin_;
 };
 
 }  // namespace redis_lock::detail
