@@ -39,6 +39,8 @@ class ValueLock : public Lock {
   /// Returns whether one script can access both the value and this lock. That is false only if they
   /// are in different slots of a cluster.
   [[nodiscard]] bool is_beside_value() const;
+  /// Returns a string that is equal for those callers in this process that may share the value.
+  [[nodiscard]] std::string value_identity() const;
 
   /// Blocks until the lock is acquired, the value exists, the deadline has passed, or the wait is
   /// cancelled. Returns true only if the lock was acquired. If the value exists, stores it in
@@ -62,7 +64,7 @@ class ValueLock : public Lock {
                               const Cancellation* cancellation = nullptr);
   /// Throws std::system_error with resource_deadlock_would_occur if this thread is computing the
   /// value. `operation` names the call in the message.
-  void refuse_if_computing(const char* operation) const;
+  void refuse_if_computing(const char* operation);
   /// Computes the value: returns the result of `create(*this)`. During that call, any attempt of
   /// this thread to acquire() the same value throws, because it would deadlock.
   [[nodiscard]] std::string make(const FunctionRef<std::string(Lock&)>& create);
@@ -176,6 +178,7 @@ class Cache {
   /// block until its value is there. `terms` limits that wait, and sets when a value is computed
   /// again, and what happens when Redis is unreachable. `options` are those of the lock. In each
   /// process, only one of the callers waits at the server, and the others share what it receives.
+  /// Callers share nothing if their Clients differ in address, database or credentials.
   ///
   /// If create() takes a `Lock&`, it gets the lock of the value. It may not hold it: see
   /// CacheTerms::max_wait.

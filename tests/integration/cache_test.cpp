@@ -4,7 +4,6 @@
 #include <list>
 
 #include <redis_lock/detail/lock/value_queue.hpp>
-#include <redis_lock/detail/protocol/validate.hpp>
 
 #include "integration.hpp"
 
@@ -282,7 +281,7 @@ TEST_F(CacheWaiters, OfOneProcessShareOneWaitAndItsValue) {
   // only after that. So the test joins the queue too, with a past deadline so that it does not
   // block.
   const redis_lock::detail::ValueQueue member{
-      redis_lock::detail::server_identity(proxy.endpoint()) + " lock: cache:" + name,
+      redis_lock::detail::ValueLock{through_proxy, "cache:" + name}.value_identity(),
       redis_lock::detail::Time::min()};
   EXPECT_FALSE(member.is_at_front()) << "it is the queue of the callers";
   // After this further round trip, the server has run each GET that the proxy has seen.
@@ -371,6 +370,73 @@ TEST_F(CacheWaiters, WakeAPlainWaiterAmongThem) {
   plain.unlock();
   ASSERT_TRUE(is_there(before) && is_there(behind));
   EXPECT_EQ(before.get() + behind.get(), "mademade");
+}
+
+/// Returns a Client of `endpoint` that gets its user and password from a function.
+Client with_credentials_function(redis_lock::Endpoint endpoint) {
+  endpoint.credentials = [same = redis_lock::Credentials{endpoint.username, endpoint.password}] {
+    return same;
+  };
+  return endpoint;
+}
+
+TEST_F(CacheWaiters, WithOtherCredentialsReadTheValueThemselves) {
+  Lock maker = cache.lock(name);
+  maker.lock();
+  const auto endpoint = redis_lock::Endpoint::parse(test_uri());
+  auto first = ask(with_credentials_function(endpoint));
+  auto second = ask(with_credentials_function(endpoint));
+  EXPECT_TRUE(are_waiting(2));
+  maker.unlock();
+}
+
+TEST(CacheTenants, ShareNoComputation) {
+  const redis_lock::CacheTerms computing{redis_lock::no_expiry,
+                                         redis_lock::CacheTerms::WhenAway::compute};
+  const auto get = [&](const std::string& uri, const auto& create) {
+    auto endpoint = redis_lock::Endpoint::parse(uri);
+    endpoint.retry_for = 0ms;
+    return Cache{endpoint}.get_or_create("settings", 60s, create, {}, computing);
+  };
+  RedisServer server{Transport::own_address};
+  server.kill();
+  const auto at = address_of(server.endpoint());
+  const std::vector<std::pair<std::string, std::string>> pairs{
+      {"redis://:red@" + at, "redis://:blue@" + at},
+      {"redis://red:x@" + at, "redis://blue:x@" + at},
+      {"redis://a:bc@" + at, "redis://ab:c@" + at},
+      {"redis://" + at, "rediss://" + at},
+      {"rediss://" + at + "?server_name=red", "rediss://" + at + "?server_name=blue"},
+      {"rediss://" + at + "?cert_file=a&key_file=k", "rediss://" + at + "?cert_file=b&key_file=k"},
+      {"redis+sentinel://" + at + "/m", "redis+sentinel://" + at + "/m?sentinel_password=blue"}};
+  for (const auto& uris : pairs) {
+    const auto get_blue = [&] { return get(uris.second, [] { return "blue"; }); };
+    std::future<std::string> blue;
+    const auto create_red = [&] {
+      EXPECT_EQ(get_blue(), "blue") << "it is no recursion";
+      blue = std::async(std::launch::async, get_blue);
+      EXPECT_EQ(blue.wait_for(patience), std::future_status::ready) << uris.second;
+      return "red";
+    };
+    EXPECT_EQ(get(uris.first, create_red), "red");
+    EXPECT_EQ(blue.get(), "blue");
+  }
+}
+
+TEST(CacheTenants, NestedCallIsADeadlockOnlyInTheSameKeyspace) {
+  const RedisServer red, blue;
+  Proxy proxy{red.endpoint()};
+  const auto get = [&](const auto& create) {
+    Cache cache{with_credentials_function(proxy.endpoint())};
+    return cache.get_or_create("settings", 60s, create, {}, {patience});
+  };
+  const auto inner = [&] { return get([] { return "blue"; }); };
+  EXPECT_EQ(error_of([&] { return get(inner); }), std::errc::resource_deadlock_would_occur);
+  const auto in_another_keyspace = [&] {
+    proxy.lead_to(blue.endpoint());
+    return inner();
+  };
+  EXPECT_EQ(get(in_another_keyspace), "blue");
 }
 
 /// A server of the test's own, that runs out of memory, or ends.

@@ -3,7 +3,9 @@
 // Definitions of cache.hpp.
 
 #include <chrono>
+#include <cstdint>
 #include <exception>
+#include <initializer_list>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -36,23 +38,43 @@
 namespace redis_lock {
 namespace detail {
 
+/// Joins the parts so that different lists of parts never give the same string.
+[[nodiscard]] inline std::string join_with_lengths(std::initializer_list<std::string_view> parts) {
+  std::string joined;
+  for (const auto part : parts) joined.append(std::to_string(part.size())).append(":").append(part);
+  return joined;
+}
+
+/// Returns a string that is equal for two Clients only if they agree in everything that can select
+/// the data. A proxy or a server may give each user, password or certificate a keyspace of its own.
+/// The string contains passwords, so it must never appear in a message.
+[[nodiscard]] inline std::string keyspace_identity(const ClientState& client) {
+  const auto& endpoint = client.endpoint();
+  // Two functions cannot be compared, so such a Client agrees only with its own copies.
+  if (endpoint.credentials) return std::to_string(reinterpret_cast<std::uintptr_t>(&client)) + '@';
+  const auto tls = endpoint.tls.value_or(Tls{});
+  const auto sentinel = endpoint.sentinel.value_or(Sentinel{});
+  return join_with_lengths({server_identity(endpoint), endpoint.username, endpoint.password,
+                            endpoint.tls ? "tls" : "", tls.cert_file, tls.server_name,
+                            sentinel.username, sentinel.password});
+}
+
 /// Scope guard that records that the calling thread is computing or invalidating a cache value. If
 /// the thread requested that value meanwhile, it would wait for itself, so the request throws
 /// instead. One computation may need another value, so the scopes of a thread form a stack.
 class ComputeScope : Pinned {
  public:
-  /// Makes this the calling thread's innermost scope, for the value `name` on the server whose
-  /// server_identity() is `server`. Does not check for recursion: has() does that.
-  ComputeScope(std::string server, std::string_view name)
-      : server_(std::move(server)), name_(name), outer_(std::exchange(innermost(), this)) {}
+  /// Makes this the calling thread's innermost scope. `lock` must outlive the scope.
+  explicit ComputeScope(const ValueLock& lock)
+      : lock_(lock), outer_(std::exchange(innermost(), this)) {}
   ~ComputeScope() { innermost() = outer_; }
 
-  /// Returns whether the calling thread is inside a scope, at any depth, for the value `name` on
-  /// `server`.
-  [[nodiscard]] static bool has(std::string_view server, std::string_view name) {
-    const auto* making = innermost();
-    while (making && (making->name_ != name || making->server_ != server)) making = making->outer_;
-    return making != nullptr;
+  /// Returns whether `matches` is true for the lock of any scope of the calling thread.
+  template <class Predicate>
+  [[nodiscard]] static bool any_of(const Predicate& matches) {
+    const auto* scope = innermost();
+    while (scope && !matches(scope->lock_)) scope = scope->outer_;
+    return scope != nullptr;
   }
 
  private:
@@ -62,8 +84,7 @@ class ComputeScope : Pinned {
     return ForkSafeThreadLocal<ComputeScope, const ComputeScope*>::get();
   }
 
-  const std::string server_;
-  const std::string_view name_;  // the value's lock name; the lock outlives this scope
+  const ValueLock& lock_;
   const ComputeScope* const outer_;
 };
 
@@ -108,6 +129,11 @@ REDIS_LOCK_DEFINITION bool ValueLock::is_beside_value() const {
          slot_of(name()) == slot_of(routable_keys(true, name(), state().options()).lock);
 }
 
+REDIS_LOCK_DEFINITION std::string ValueLock::value_identity() const {
+  return join_with_lengths(
+      {keyspace_identity(state().backend().client()), state().options().key_prefix, name()});
+}
+
 REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
                                               const Deadline& retry_deadline,
                                               std::optional<std::string>* found,
@@ -136,8 +162,7 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
 
   const auto& endpoint = state().backend().client().endpoint();
   std::optional<ValueQueue> queue;
-  queue.emplace(server_identity(endpoint) + ' ' + state().options().key_prefix + ' ' + name(),
-                deadline);
+  queue.emplace(value_identity(), deadline);
   if (!queue->is_at_front()) return wait_at_server();  // the deadline has passed: one attempt
   if (const auto shared = queue->value_after(called)) {
     queue.reset();  // the next caller need not wait for the copy
@@ -175,14 +200,29 @@ REDIS_LOCK_DEFINITION bool ValueLock::begin_by(const FunctionRef<void()>& read_v
   return true;
 }
 
-REDIS_LOCK_DEFINITION void ValueLock::refuse_if_computing(const char* operation) const {
-  if (!ComputeScope::has(server_identity(state().backend().client().endpoint()), name())) return;
+REDIS_LOCK_DEFINITION void ValueLock::refuse_if_computing(const char* operation) {
+  const auto is_same_value = [this](const ValueLock& outer) {
+    const auto& client = state().backend().client();
+    const auto& outer_client = outer.state().backend().client();
+    if (outer.name() != name() ||
+        server_identity(outer_client.endpoint()) != server_identity(client.endpoint()))
+      return false;
+    if (keyspace_identity(outer_client) == keyspace_identity(client)) return true;
+    // Two users of one server may or may not see the same keys. Only the server can tell, by the
+    // holder's id, provided that the id is random.
+    try {
+      return outer.owns_lock() && outer.state().options().id.empty() && owner() == outer.id();
+    } catch (const Error&) {  // the wait for the lock will fail too, and report the reason
+      return false;
+    }
+  };
+  if (!ComputeScope::any_of(is_same_value)) return;
   throw std::system_error(std::make_error_code(std::errc::resource_deadlock_would_occur),
                           describe(operation, name()) + "this thread is making it");
 }
 
 REDIS_LOCK_DEFINITION std::string ValueLock::make(const FunctionRef<std::string(Lock&)>& create) {
-  const ComputeScope making{server_identity(state().backend().client().endpoint()), name()};
+  const ComputeScope making{*this};
   return create(*this);
 }
 
@@ -251,8 +291,7 @@ REDIS_LOCK_NOT_ANALYSED REDIS_LOCK_DEFINITION void Cache::invalidate_by(
   lock_and_erase();
   std::exception_ptr thrown;
   try {
-    const detail::ComputeScope making{detail::server_identity(copy.client_.state_->endpoint()),
-                                      mutex.name()};
+    const detail::ComputeScope making{mutex};
     change();
   } catch (...) {  // the data may have changed despite the exception
     thrown = std::current_exception();
@@ -313,9 +352,8 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
     const bool is_apart = terms.max_wait > terms.max_wait.zero();
     // Concurrent callers in this process share one computation, even with different Clients.
     auto value = detail::process_singleton<detail::SingleFlights>().run(
-        detail::server_identity(copy.client_.state_->endpoint()) + ' ' + name, asked,
-        detail::FunctionRef<bool()>{leads}, is_apart ? terms.max_wait : no_expiry,
-        detail::SingleFlights::Compute{compute});
+        mutex.value_identity(), asked, detail::FunctionRef<bool()>{leads},
+        is_apart ? terms.max_wait : no_expiry, detail::SingleFlights::Compute{compute});
     if (!leads()) return value;
     try {
       is_guarded ? mutex.store(value, ttl) : copy.set(key, value, ttl);
