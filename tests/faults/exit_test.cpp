@@ -44,21 +44,18 @@ TEST_F(ProcessExit, ReportsTheLossOfAStaticLock) {
   EXPECT_TRUE(*reported);
 }
 
-TEST_F(ProcessExit, SendsANoticeOnlyForAMinHoldThatEndsBeforeTheNextProbe) {
+TEST_F(ProcessExit, WakesNoWaiterBeforeAMinHoldHasEnded) {
   Child child{[&]() -> int {
-    auto options = leased_for(60s);
+    auto options = with(&Options::min_hold, 2s, leased_for(60s));
     options.signal_expire = 60s;
-    static const Client client{server.uri()};
-    static Lock brief{client, "brief", with(&Options::min_hold, 2s, options)};
-    static Lock lasting{client, "lasting", with(&Options::min_hold, 60s, options)};
-    brief.lock();
-    lasting.lock();
+    static Lock lock{server.uri(), name, options};
+    lock.lock();
     std::exit(0);
   }};
+  const Stopwatch watch;
   EXPECT_EQ(end_of(child), exit_with(0));
-  EXPECT_EQ(redis.string("LPOP", "lock-signal:brief"), "2");
-  EXPECT_FALSE(redis.exists("lock-signal:brief")) << "a second notice would displace a waiter";
-  EXPECT_FALSE(redis.exists("lock-signal:lasting"));
+  EXPECT_TRUE(!redis.exists(servers.signal()) || watch.elapsed() > 1500ms)
+      << "the first waiter would lose its position";
 }
 
 TEST_F(ProcessExit, MayBeginInACallback) {

@@ -120,16 +120,28 @@ TEST_P(RoleFairness, FirstWaiterFollowsAMinHoldThatOutlastsItsClient) {
       second{role, servers.clients(), name, leased_for(600s)};
   const auto start = steady_clock::now();
   holder->acquire();
-  auto first_wait = first.start_try_for(2500ms);  // ends before its first probe
+  auto first_wait = first.start_try_for(patience);
   ASSERT_TRUE(servers.are_waiting(1));
   auto second_wait = second.start_try_for(patience);
   ASSERT_TRUE(servers.are_waiting(2));
   holder.reset();
-  ASSERT_TRUE(first_wait.get());
+  ASSERT_TRUE(first_wait.get()) << "it has kept its position";
   EXPECT_GE(steady_clock::now() - start, 1s);
   EXPECT_EQ(second_wait.wait_for(0s), std::future_status::timeout);
   EXPECT_FALSE(first.release());
   EXPECT_TRUE(second_wait.get());
+}
+
+/// Version 0.11 pushes the value 2 while a min_hold still keeps the lock taken.
+TEST_P(RoleFairness, SignalOfAnyValueMakesAWaiterTryAgain) {
+  servers.block();
+  LockActor user{role, servers.clients(), name, leased_for(600s)};
+  auto waiter = user.start_try_for(patience);
+  ASSERT_TRUE(servers.are_waiting(1));
+  servers.command("LPUSH", servers.signal(), "2");
+  EXPECT_TRUE(eventually([&] { return servers.redis().calls()["blpop"] >= 2; }));
+  servers.unblock();
+  EXPECT_TRUE(waiter.get());
 }
 
 TEST_P(RoleFairness, WaiterWithDeadConnectionLeavesQueue) {

@@ -228,17 +228,6 @@ class WaitMonitor final : public Loop::Job {
   } catch (const std::exception&) {  // no thread, or out of memory: the waiters' own probes follow
   }
 
-  /// Removes the wake-ups that are due within the probe interval, and returns their locks. Call it
-  /// when the Client ends. The waiters learn of later wake-ups in time from their own probes.
-  [[nodiscard]] std::vector<ProbeTarget> take_near_wake_ups() {
-    std::vector<ProbeTarget> targets;
-    const std::lock_guard guard{mutex_};
-    const auto last = wake_ups_.upper_bound(Time::clock::now() + timing::probe_interval);
-    for (auto each = wake_ups_.begin(); each != last; ++each) targets.push_back(each->second);
-    wake_ups_.erase(wake_ups_.begin(), last);
-    return targets;
-  }
-
   /// Starts the probes that are due, in one batch for each server, and schedules the next run.
   /// Drops the records of locks that need no more probes.
   void advance() noexcept override try {

@@ -70,20 +70,13 @@ struct AwaitedValue {
   std::optional<std::string> found{};
 };
 
-/// The element of a signal list that reports a release.
-inline constexpr std::string_view release_signal = "1";
-/// The element of a signal list that tells the first waiter to read the lock's TTL, because no
-/// signal will follow when the current min_hold ends. A client that does not know this element
-/// treats it as a release signal, and then also reads the TTL.
-inline constexpr std::string_view min_hold_notice = "2";
-
-/// Appends plain commands that wake a waiter, for cases in which no script can do so. They push
-/// `element` onto the list with the key `signal`, and make that list expire after `expire`
+/// Appends plain commands that wake a waiter, for cases in which no script can do so. They push an
+/// element onto the list with the key `signal`, and make that list expire after `expire`
 /// milliseconds. If `is_only` is true, they first delete the list with any earlier signals.
 inline void add_signal(Commands& commands, std::string_view signal, std::string_view expire,
-                       bool is_only = true, std::string_view element = release_signal) {
+                       bool is_only = true) {
   if (is_only) commands.add({"DEL", signal});
-  commands.add({"LPUSH", signal, element}).add({"PEXPIRE", signal, expire});
+  commands.add({"LPUSH", signal, "1"}).add({"PEXPIRE", signal, expire});
 }
 
 /// The result of a script that compares the holder's id before it acts, such as release or extend.

@@ -49,8 +49,8 @@ struct ReleaseTarget {
 /// holds nothing, the PendingRelease stays in the queue. Its commands are sent once more, which
 /// gives a delayed attempt another round trip to arrive.
 ///
-/// An entry made by wake_only() or notice_only() releases nothing, and only wakes a waiter. No
-/// entry can free another holder's lock, because every release names its id.
+/// An entry made by wake_only() releases nothing, and only wakes a waiter. No entry can free
+/// another holder's lock, because every release names its id.
 ///
 /// Threads. Not synchronised. A PendingRelease has one owner at a time.
 class PendingRelease : Pinned {
@@ -80,13 +80,6 @@ class PendingRelease : Pinned {
       std::shared_ptr<const ReleaseTarget> target) {
     auto release = std::make_unique<PendingRelease>(std::move(target), Time::clock::now());
     release->form_ = Form::wake;
-    return release;
-  }
-  /// Returns an entry that releases nothing, and only pushes a min_hold_notice.
-  [[nodiscard]] static std::unique_ptr<PendingRelease> notice_only(
-      std::shared_ptr<const ReleaseTarget> target) {
-    auto release = wake_only(std::move(target));
-    release->form_ = Form::notice;
     return release;
   }
 
@@ -138,7 +131,7 @@ class PendingRelease : Pinned {
     }
     const bool is_for_writer = has_split_keys && keys->kind == Keys::Kind::reading;
     add_signal(commands, is_for_writer ? keys->drained : keys->signal, signal_expire,
-               has_one_signal(), form_ == Form::notice ? min_hold_notice : release_signal);
+               has_one_signal());
   }
   /// Returns the number of replies to the commands from add_to(). Only the first reply matters.
   [[nodiscard]] std::size_t reply_count() const noexcept {
@@ -165,8 +158,7 @@ class PendingRelease : Pinned {
         if (!reply.is_error()) break;
         form_ = Form::signal;  // needs no script, and one key only
         return false;
-      case Form::signal:
-      case Form::notice: break;
+      case Form::signal: break;
     }
     reply = {Reply::Kind::integer};
     return true;
@@ -235,9 +227,8 @@ class PendingRelease : Pinned {
   /// * as one script that releases and signals;
   /// * as a release of the lock's key followed by a signal, during a slot migration;
   /// * as a probe that wakes the first waiter if the lock is free;
-  /// * as a plain signal, if that probe was refused;
-  /// * as a min_hold_notice.
-  enum class Form : unsigned char { atomic_script, split_keys, wake, signal, notice };
+  /// * as a plain signal, if that probe was refused.
+  enum class Form : unsigned char { atomic_script, split_keys, wake, signal };
   /// Returns false if the lock to be released is a permit of a Semaphore, and true otherwise. The
   /// signal list of a Semaphore keeps one signal for each released permit. The signal list of any
   /// other lock keeps at most one signal. Does no I/O.
