@@ -82,7 +82,7 @@ expect "options of once in the page" "$(page_options "Options of once")" "--ever
 expect "options of once" "$(echo "$(options_of once)--at-least --slots" | sorted)" "$(echo "$(options_of run)--every" | sorted)"
 expect "options of list in the page" "$(page_options "Options of list and show")" "--json --waiters "
 expect "options of reset in the page" "$(page_options "Options of reset")" "--all --yes "
-expect "options of show and reset in the page" "$(page_options "Options of show and reset")" "--semaphore --shared "
+expect "options of show and reset in the page" "$(page_options "Options of show and reset")" "--once --semaphore --shared "
 expect "options of all in the page" "$(page_options "Options of all subcommands")" \
   "--help --key-prefix --signal-prefix --uri --uri-file --version "
 

@@ -118,6 +118,107 @@ TEST_F(OnceCommand, SignalEndsItsWait) {
   EXPECT_EQ(runs(), 1U);
 }
 
+TEST_F(OnceCommand, JobThatIsAskedToStopStoresNoMarker) {
+  for (const int signal : {SIGTERM, SIGINT, SIGHUP, SIGQUIT}) {
+    std::filesystem::remove(file("ready"));
+    auto runner = start(once({}, "trap 'exit 0' TERM INT HUP QUIT; " + until_signalled()));
+    ASSERT_TRUE(exists("ready"));
+    runner.kill(signal);
+    EXPECT_EQ(runner.exit_code(), 0) << signal;
+    EXPECT_THAT(err(), HasSubstr("\"the-lock\" was asked to stop by a signal: no marker"));
+    ASSERT_FALSE(redis.exists(marker)) << signal;
+  }
+}
+
+TEST_F(OnceCommand, JobThatCtrlCStopsStoresNoMarker) {
+  auto terminal = on_terminal(once({}, "trap 'exit 0' INT; " + until_signalled()));
+  ASSERT_TRUE(exists("ready"));
+  terminal.type("\x03");
+  EXPECT_EQ(terminal.exit_code(), 0);
+  EXPECT_FALSE(redis.exists(marker));
+}
+
+TEST_F(OnceCommand, OtherSignalsAndAnIgnoredHangupKeepTheMarker) {
+  auto runner = in_background([&] {
+    ::signal(SIGHUP, SIG_IGN);
+    return become(once({}, "trap 'touch go' USR1; " + slow()), server.uri());
+  });
+  ASSERT_TRUE(exists("ready"));
+  runner.kill(SIGHUP);
+  runner.kill(SIGUSR1);
+  EXPECT_EQ(runner.exit_code(), 0);
+  EXPECT_EQ(err(), "");
+  EXPECT_TRUE(redis.exists(marker));
+}
+
+TEST_F(OnceCommand, ShowsAndResetsItsMarker) {
+  EXPECT_EQ(status_of({"show", "--once", name}), 1);
+  EXPECT_EQ(out(), "the-lock has no marker\n");
+  EXPECT_EQ(status_of({"show", "--once", "--json", name}), 1);
+  EXPECT_EQ(out(), "null\n");
+  EXPECT_EQ(status_of({"reset", "--once", name}), 1);
+
+  ASSERT_EQ(status_of(once({"--every", "1000s"}, "printf %s $REDIS_LOCK_ID")), 0);
+  const auto id = out();
+  EXPECT_EQ(status_of({"show", "--once", name}), 0);
+  EXPECT_THAT(out(), StartsWith("name:      the-lock\nstored by: " + id + "\nleft:      "));
+  EXPECT_THAT(out(), ::testing::ContainsRegex("(9..|1000)\\.. s\n"));
+  EXPECT_EQ(status_of({"show", "--once", "--json", name}), 0);
+  EXPECT_THAT(out(), AllOf(HasSubstr("\"holder\": \"" + id + '"'),
+                           ::testing::ContainsRegex("\"left_ms\": 9[0-9]{5},")));
+
+  EXPECT_EQ(status_of({"reset", "--once", name}), 64) << "no terminal to ask on";
+  EXPECT_EQ(status_of({"reset", "--once", "--all", "--yes"}), 64);
+  EXPECT_EQ(status_of({"show", "--once", "--shared", name}), 64);
+  EXPECT_TRUE(redis.exists(marker));
+  EXPECT_EQ(status_of({"reset", "--once", "--yes", name}), 0);
+  EXPECT_FALSE(redis.exists(marker));
+
+  redis.command("SET", marker, "a\x1b[2J");
+  EXPECT_EQ(status_of({"show", "--once", name}), 0);
+  EXPECT_THAT(out(), HasSubstr("a\\x1b[2J\nleft:      no expiry\n"));
+}
+
+TEST_F(OnceCommand, WarnsOfAMarkerThatOutlastsThePeriod) {
+  redis.command("SET", marker, "somebody", "PX", 3'600'000);
+  EXPECT_EQ(status_of(once({"--every", "1m"}, counting())), 0);
+  EXPECT_THAT(err(), AllOf(HasSubstr("somebody lasts another 3"), HasSubstr("than --every")));
+  redis.command("PERSIST", marker);
+  EXPECT_EQ(status_of(once({"--every", "1m"}, counting())), 0);
+  EXPECT_THAT(err(), HasSubstr("never expires, which is longer than --every"));
+  EXPECT_EQ(status_of(once({}, counting())), 0);
+  EXPECT_EQ(err(), "");
+  EXPECT_EQ(runs(), 0U);
+}
+
+TEST_F(OnceCommand, VerboseSaysWhomItWaitsForAndWhyItSkips) {
+  redis.command("SET", its_lock, "first");
+  EXPECT_EQ(status_of(once({"--verbose", "-n", "-E", "0"}, counting())), 0);
+  EXPECT_EQ(err(), "redis-lock: \"the-lock\" is held by first\n");
+
+  auto waiter = start(once({"--verbose"}, counting()));
+  ASSERT_TRUE(gets_waiters());
+  redis.command("SET", its_lock, "second");
+  ASSERT_TRUE(eventually([&] { return err().find("second") != std::string::npos; }));
+  redis.command("SET", marker, "second");
+  redis.command("DEL", its_lock);
+  redis.command("LPUSH", "lock-signal:" + marker, 1);
+  EXPECT_EQ(waiter.exit_code(), 0);
+  EXPECT_EQ(err(),
+            "redis-lock: waiting for \"the-lock\", which is held by first\n"
+            "redis-lock: waiting for \"the-lock\", which is held by second\n"
+            "redis-lock: \"the-lock\" is skipped, because it has already run: the marker of "
+            "second never expires\n");
+}
+
+TEST_F(OnceCommand, VerboseRunNamesHoldersOnlyIfItMustWait) {
+  redis.command("ZADD", "semaphore:" + name, "9e12", "one", "9e12", "two");
+  EXPECT_EQ(status_of(run({"--verbose", "--slots", "3"}, "true")), 0);
+  EXPECT_EQ(err(), "");
+  EXPECT_EQ(status_of(run({"--verbose", "--slots", "2", "--wait", "50ms"}, "true")), 1);
+  EXPECT_THAT(err(), HasSubstr("waiting for \"the-lock\", which is held by one, two\n"));
+}
+
 TEST_F(OnceCommand, BadUseIsRefused) {
   EXPECT_EQ(status_of(once({"--every", "0"}, counting())), 64);
   EXPECT_THAT(err(), HasSubstr("--every: must be positive"));

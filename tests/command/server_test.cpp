@@ -1,3 +1,5 @@
+#include <sys/stat.h>
+
 #include "command.hpp"
 
 // Where redis-lock finds its server, and what it tells others of the URI.
@@ -48,8 +50,9 @@ TEST_F(ServerOfCommand, IsReadFromAnEnvFile) {
         "set -a\nINHERITED\nA=it's\n" + setting, "\xef\xbb\xbf# a comment\r\nA='1'\r\n" + setting,
         " export\tREDIS_URL = " + uri + " # a comment\n", "REDIS_URL=\"" + uri + "\"\t# \"a\"",
         "KEY=\"one \\\"\nREDIS_URL=gopher://x\ngopher://x\n\"\n" + setting,
-        "KEY='one\nREDIS_URL=gopher://x\\'\n" + setting, setting + "REDIS_URL=gopher://x\n",
-        in_utf16}) {
+        "KEY='one\nREDIS_URL=gopher://x\\'\n" + setting,
+        setting + "REDIS_URL='" + uri + "' # the same\n",
+        setting + "KEY='one\nREDIS_URL=gopher://x'\ngopher://x\n", in_utf16}) {
     std::ofstream{file("env")} << text;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}, "gopher://x"), 0)
         << ::testing::PrintToString(text) << err();
@@ -62,6 +65,10 @@ TEST_F(ServerOfCommand, QuotesNoLineOfItsFileInAnError) {
            {"KEY=s3cret\n# s3cret\ns3cret\n", "no line is a URI"},
            {"KEY='s3cret\nREDIS_URL=" + server.uri(), "quotation mark"},
            {"KEY=s3cret\nREDIS_URL=\n", "REDIS_URL is empty"},
+           {"REDIS_URL=" + server.uri() + "\nA=1\nexport REDIS_URL=s3cret", "more than once"},
+           {server.uri() + "\rREDIS_URL=\r", "more than once"},
+           {"REDIS_URL=" + server.uri() + "\n#" + std::string(70'000, '-') + "\nREDIS_URL=s3cret\n",
+            "more than once"},
            {"REDIS_URL=s3cret\n", "the scheme is missing"},
            {"https://s3cret/s3cret\n", "the scheme must be"},
            {"REDIS_URL=redis://s3cret/s3cret\n", "database must be a number"}}) {
@@ -69,6 +76,26 @@ TEST_F(ServerOfCommand, QuotesNoLineOfItsFileInAnError) {
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64) << text;
     EXPECT_THAT(err(), AllOf(HasSubstr(file("env")), HasSubstr(reason), Not(HasSubstr("s3cret"))));
   }
+}
+
+TEST_F(ServerOfCommand, IsReadFromAPipeThatStaysOpen) {
+  ASSERT_EQ(::mkfifo(file("pipe").c_str(), 0600), 0);
+  std::fstream pipe{file("pipe"), std::ios::in | std::ios::out};
+  pipe << "REDIS_URL=" << server.uri() << "\nA=1\n" << std::flush;
+  EXPECT_EQ(status_of({"list", "--uri-file", file("pipe")}), 0) << err();
+  pipe << "REDIS_URL=" << server.uri() << "\nREDIS_URL=gopher://x\n" << std::flush;
+  EXPECT_EQ(status_of({"list", "--uri-file", file("pipe")}), 64);
+  EXPECT_THAT(err(), HasSubstr("more than once"));
+}
+
+TEST_F(ServerOfCommand, SaysThatAVariableInARefusedPasswordIsNotExpanded) {
+  const RedisServer guarded{Transport::tcp, {"--requirepass", "right"}, "right"};
+  const auto address = "@127.0.0.1:" + std::to_string(guarded.endpoint().port) + "?retry_for=0";
+  std::ofstream{file("env")} << "REDIS_URL=redis://:${S3CRET}" << address;
+  EXPECT_EQ(status_of(run({"--uri-file", file("env")}, "true")), 69);
+  EXPECT_THAT(err(), AllOf(HasSubstr("variables are not expanded"), Not(HasSubstr("S3CRET"))));
+  EXPECT_EQ(status_of({"list"}, "redis://:wrong" + address), 69);
+  EXPECT_THAT(err(), Not(HasSubstr("expanded")));
 }
 
 TEST_F(ServerOfCommand, RereadsThePasswordFromTheFile) {

@@ -13,11 +13,13 @@
 #include <vector>
 
 #include <nlohmann/json.hpp>
+#include <redis_lock/cache.hpp>
 #include <redis_lock/inspect.hpp>
 #include <redis_lock/lock.hpp>
 #include <redis_lock/semaphore.hpp>
 #include <redis_lock/shared_lock.hpp>
 
+#include "marker.hpp"
 #include "message.hpp"
 #include "status.hpp"
 #include "waiters.hpp"
@@ -38,11 +40,11 @@ const char* text_of(LockKind kind) {
   return "lock";
 }
 
-std::string seconds(const HeldLock& lock) {
-  if (!lock.time_left) return "no expiry";
+std::string time_left_text(const std::optional<std::chrono::milliseconds>& time_left) {
+  if (!time_left) return "no expiry";
   std::array<char, 32> text{};
   std::snprintf(text.data(), text.size(), "%.1f s",
-                std::chrono::duration<double>(*lock.time_left).count());
+                std::chrono::duration<double>(*time_left).count());
   return text.data();
 }
 
@@ -66,7 +68,8 @@ class Report {
     return row;
   }
   [[nodiscard]] Row row(const HeldLock& lock) {
-    Row row{printable(lock.name), printable(lock.owner), seconds(lock), text_of(lock.kind)};
+    Row row{printable(lock.name), printable(lock.owner), time_left_text(lock.time_left),
+            text_of(lock.kind)};
     if (has_waiters_) row.push_back(waiting_text(lock));
     return row;
   }
@@ -211,6 +214,12 @@ int reset_all_of(const Target& target, const std::string& name, bool yes, LockKi
   return held == 0 ? free() : free_after(yes, question, free);
 }
 
+/// Returns the marker that `once` has stored for `name`, or nothing if there is none.
+std::optional<Marker> read_marker(const Target& target, const std::string& name) {
+  InspectableOnce once{target.endpoint, name, redis_lock::no_expiry, {}};
+  return once.read_marker(target.endpoint.retry_for);
+}
+
 }  // namespace
 
 int list(const Target& target, const Listing& listing) {
@@ -251,7 +260,7 @@ int show(const Target& target, const std::string& name, const Listing& listing, 
     print(report.json(*held));
   } else {
     std::cout << "name:    " << printable(held->name) << "\nholder:  " << printable(held->owner)
-              << "\nleft:    " << seconds(*held) << '\n';
+              << "\nleft:    " << time_left_text(held->time_left) << '\n';
     if (listing.waiters) std::cout << "waiters: " << report.waiting_text(*held) << '\n';
   }
   return Status::done;
@@ -277,6 +286,37 @@ int reset(const Target& target, const std::string& name, bool yes, LockKind kind
     // The user has agreed to free that holder's lock only, not that of whoever holds it now.
     std::cout << printable(*owner) << " does not hold " << printable(name) << " any more\n";
     return Status::no;
+  });
+}
+
+int show_marker(const Target& target, const std::string& name, const Listing& listing) {
+  const auto marker = read_marker(target, name);
+  if (!marker) {
+    std::cout << (listing.json ? "null" : printable(name) + " has no marker") << '\n';
+    return Status::no;
+  }
+  if (listing.json) {
+    nlohmann::json json{{"name", name}, {"holder", marker->holder}, {"kind", "once"}};
+    json["left_ms"] = marker->time_left ? nlohmann::json(marker->time_left->count()) : nullptr;
+    print(json);
+  } else {
+    std::cout << "name:      " << printable(name) << "\nstored by: " << printable(marker->holder)
+              << "\nleft:      " << time_left_text(marker->time_left) << '\n';
+  }
+  return Status::done;
+}
+
+int reset_marker(const Target& target, const std::string& name, bool yes) {
+  const auto report = [&](bool was_removed) {
+    std::cout << printable(name) << (was_removed ? " may run again\n" : " has no marker\n");
+    return was_removed ? Status::done : Status::no;
+  };
+  const auto marker = read_marker(target, name);
+  if (!marker) return report(false);
+  const auto question = "Remove the marker of \"" + printable(name) + "\", which " +
+                        printable(marker->holder) + " has stored, so that it runs again?";
+  return free_after(yes, question, [&] {
+    return report(redis_lock::Cache{target.endpoint, "once:"}.erase(name));
   });
 }
 

@@ -26,6 +26,12 @@ struct Listing {
 /// Implements `redis-lock reset NAME`. Asks for confirmation on the terminal, unless `yes` is true.
 [[nodiscard]] int reset(const Target& target, const std::string& name, bool yes,
                         redis_lock::LockKind kind);
+/// Implements `redis-lock show --once`.
+[[nodiscard]] int show_marker(const Target& target, const std::string& name,
+                              const Listing& listing);
+/// Implements `redis-lock reset --once`. Asks for confirmation on the terminal, unless `yes` is
+/// true.
+[[nodiscard]] int reset_marker(const Target& target, const std::string& name, bool yes);
 /// Implements `redis-lock reset --all`. Asks for confirmation on the terminal, unless `yes` is
 /// true.
 [[nodiscard]] int reset_all(const Target& target, bool yes);

@@ -10,6 +10,7 @@
 #include <stop_token>
 #include <thread>
 #include <utility>
+#include <vector>
 
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/failure.hpp>
@@ -154,28 +155,56 @@ class Wait {
 /// Returns "held by <holder>" and the remaining lease, for the message about a busy lock.
 std::string holder_text(const redis_lock::HeldLock& held) {
   auto text = "held by " + printable(held.owner);
-  if (held.time_left) {
-    const auto tenths = (held.time_left->count() + 99) / 100;
-    text += ", whose lease has " + std::to_string(tenths / 10) + '.' + std::to_string(tenths % 10) +
-            " s left";
-  }
+  if (held.time_left) text += ", whose lease has " + seconds_text(*held.time_left) + " left";
   return text;
 }
 
-/// Returns the end of the message about a busy lock, with its holder if Redis names one quickly.
-std::string busy_text(const Target& target, const RunOptions& run) try {
-  auto endpoint = target.endpoint;
+/// Returns a Client that gives up quickly, for requests that only improve a message.
+redis_lock::Client impatient_client(redis_lock::Endpoint endpoint) {
   endpoint.connect_timeout = std::min(endpoint.connect_timeout, last_moment);
   endpoint.command_timeout = std::min(endpoint.command_timeout, last_moment);
   endpoint.retry_for = milliseconds::zero();
-  const redis_lock::Client client{endpoint};
-  if (run.slots > 0) {
-    const auto held = redis_lock::holders(client, run.name, redis_lock::LockKind::permit).size();
-    return " has no slot left: " + std::to_string(held) + " are taken";
-  }
+  return endpoint;
+}
+
+/// Returns the holder of the lock of `run`, if there is one, or the holders of its permits.
+std::vector<redis_lock::HeldLock> read_holders(const redis_lock::Client& client,
+                                               const Target& target, const RunOptions& run) {
+  if (run.slots > 0) return redis_lock::holders(client, run.name, redis_lock::LockKind::permit);
   const auto held =
       redis_lock::held_lock(client, (run.once_in ? "once:" : "") + run.name, target.key_prefix);
-  return " is " + (held ? holder_text(*held) : "held by someone else, or was until now");
+  return held ? std::vector{*held} : std::vector<redis_lock::HeldLock>{};
+}
+
+/// Reports for --verbose whom redis-lock waits for.
+class HolderLog {
+ public:
+  HolderLog(const Target& target, const RunOptions& run)
+      : target_(target), run_(run), client_(impatient_client(target.endpoint)) {}
+
+  /// Asks Redis for the holders, and prints them if they keep this process out and have changed.
+  void print_if_changed() try {
+    const auto holders = read_holders(client_, target_, run_);
+    if (holders.empty() || holders.size() < run_.slots) return;
+    std::string ids;
+    for (const auto& each : holders) ids += (ids.empty() ? "" : ", ") + printable(each.owner);
+    if (std::exchange(printed_ids_, ids) == ids) return;
+    log_line("waiting for \"" + printable(run_.name) + "\", which is held by " + ids);
+  } catch (const Error&) {  // the wait itself reports an outage
+  }
+
+ private:
+  const Target& target_;
+  const RunOptions& run_;
+  const redis_lock::Client client_;
+  std::string printed_ids_;
+};
+
+/// Returns the end of the message about a busy lock, with its holder if Redis names one quickly.
+std::string busy_text(const Target& target, const RunOptions& run) try {
+  const auto held = read_holders(impatient_client(target.endpoint), target, run);
+  if (run.slots > 0) return " has no slot left: " + std::to_string(held.size()) + " are taken";
+  return " is " + (held.empty() ? "held by someone else, or was until now" : holder_text(held[0]));
 } catch (const Error&) {
   return run.slots > 0 ? " has no slot left" : " is held by someone else";
 }
@@ -183,9 +212,32 @@ std::string busy_text(const Target& target, const RunOptions& run) try {
 /// Reports that another process held the lock for the whole wait. Returns the exit result.
 ExitResult conflict(const Target& target, const RunOptions& run) {
   // If the user has chosen status 0 for a conflict, print nothing, because cron would send a mail.
-  if (!run.only_tries && run.conflict_status != Status::done)
+  if (run.verbose || (!run.only_tries && run.conflict_status != Status::done))
     log_line('"' + printable(run.name) + '"' + busy_text(target, run));
   return {run.conflict_status};
+}
+
+/// Reports why `once` skips its command: with --verbose, or if the marker outlasts --every, because
+/// it was stored with a longer period. Returns the exit result.
+ExitResult skip(InspectableOnce& once, const RunOptions& run) {
+  const bool has_period = *run.once_in != redis_lock::no_expiry;
+  std::optional<Marker> marker;
+  try {
+    if (run.verbose || has_period) marker = once.read_marker(milliseconds::zero());
+  } catch (const Error&) {  // the command is skipped all the same
+  }
+  const bool outlasts_period =
+      marker && marker->time_left.value_or(redis_lock::no_expiry) > *run.once_in;
+  if (!run.verbose && !outlasts_period) return {};
+  auto text = '"' + printable(run.name) + "\" is skipped, because it has already run";
+  if (marker) {
+    text += ": the marker of " + printable(marker->holder) +
+            (marker->time_left ? " lasts another " + seconds_text(*marker->time_left)
+                               : " never expires");
+  }
+  if (outlasts_period) text += ", which is longer than --every; `reset --once` removes it";
+  log_line(text);
+  return {};
 }
 
 /// Returns whether the signal ends a wait for the lock. Handles the signals that do not.
@@ -243,6 +295,8 @@ std::optional<ExitResult> acquire(const LockOrPermit& turn, const Target& target
   const bool tries_once = run.wait && run.wait->count() == 0;
   std::optional<Clock::time_point> deadline;
   if (run.wait && !tries_once) deadline = Clock::now() + *run.wait;
+  std::optional<HolderLog> holder_log;
+  if (run.verbose && !tries_once) holder_log.emplace(target, run).print_if_changed();
   Wait wait{turn, signals, tries_once, deadline};
   while (!wait.is_over()) {
     if (const auto signal = end_by_signal(signals)) {
@@ -251,9 +305,12 @@ std::optional<ExitResult> acquire(const LockOrPermit& turn, const Target& target
       if (wait.stop() && wait.acquired()) return free(*signal);
       return ExitResult{0, *signal};
     }
-    signals.wait(std::nullopt);
+    // Redis does not announce a new holder, so --verbose has to poll.
+    const auto poll_at = Clock::now() + std::chrono::seconds{1};
+    signals.wait(holder_log ? std::optional{poll_at} : std::nullopt);
+    if (holder_log && Clock::now() >= poll_at) holder_log->print_if_changed();
   }
-  if (!wait.acquired()) return wait.found_done() ? ExitResult{} : conflict(target, run);
+  if (!wait.acquired()) return wait.found_done() ? skip(*turn.once, run) : conflict(target, run);
   if (const auto signal = end_by_signal(signals)) return free(*signal);
   return std::nullopt;
 }

@@ -11,9 +11,9 @@
 #include <redis_lock/detail/lock/lock_state.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/lock.hpp>
-#include <redis_lock/once.hpp>
 #include <redis_lock/semaphore.hpp>
 
+#include "marker.hpp"
 #include "run.hpp"
 #include "signals.hpp"
 #include "target.hpp"
@@ -38,7 +38,7 @@ class Cancellable : public Base {
 struct LockOrPermit {
   std::shared_ptr<Cancellable<redis_lock::Lock>> lock;         // for `run`
   std::shared_ptr<Cancellable<redis_lock::Semaphore>> permit;  // for `run --slots`
-  std::shared_ptr<redis_lock::detail::Once> once;              // for `once`
+  std::shared_ptr<InspectableOnce> once;                       // for `once`
 
   /// Returns the lock of `run` or `once`. Must not be called for a permit.
   [[nodiscard]] redis_lock::Lock& as_lock() const {

@@ -95,12 +95,15 @@ void add_listing(CLI::App& app, Listing& listing) {
   add_old_flag(app, "--no-waiters");
 }
 
-void add_kind(CLI::App& app, LockKind& kind) {
+/// Adds the flags that say what NAME refers to. Returns --once, which sets `is_marker`.
+CLI::Option* add_kind(CLI::App& app, LockKind& kind, bool& is_marker) {
   const auto set = [&kind](LockKind to) { return [&kind, to](std::int64_t) { kind = to; }; };
   auto* const shared =
       app.add_flag_function("--shared", set(LockKind::reading), "NAME is that of a SharedLock");
   app.add_flag_function("--semaphore", set(LockKind::permit), "NAME is that of a Semaphore")
       ->excludes(shared);
+  return app.add_flag("--once", is_marker, "The marker by which `once NAME` skips its command")
+      ->excludes("--shared", "--semaphore");
 }
 
 /// Adds the options that `run` and `once` share.
@@ -136,6 +139,8 @@ void add_running(CLI::App& app, RunOptions& run) {
                  "The exit status if another holder has the lock (default 1)")
       ->check(CLI::Range(0, 255))
       ->type_name("N");
+  app.add_flag("--verbose", run.verbose,
+               "Say on standard error whom it waits for, and why it skips the command");
   app.add_option("NAME", run.name, "The lock's name");
   app.allow_extras();
 }
@@ -185,7 +190,8 @@ another holder had the lock; 64 bad usage; 69 Redis cannot be reached, or refuse
 71 the system failed; 74 the output could not be written; 75 the lock was lost while the command ran;
 77 the lock was lost, and the command could not be ended; 126 the command is not executable;
 127 the command was not found. Of once also: 0 if the command has run in this period.
-Of list: 0. Of show: 0 held, 1 free. Of reset: 0 freed, 1 nothing was freed.)";
+Of list: 0. Of show: 0 held, 1 free. Of reset: 0 freed, 1 nothing was freed.
+Of both with --once: 0 there was a marker, 1 there was none.)";
 
 /// Throws CLI::ParseError if the first word is neither an option nor a subcommand. The message
 /// suggests similar subcommands.
@@ -210,6 +216,14 @@ void check_option(const std::string& word, const std::string& subcommand) {
   throw CLI::ParseError(text, CLI::ExitCodes::ExtrasError);
 }
 
+/// Returns whether a user name or password looks like a variable of a shell or a .env file.
+bool has_variable_in_credentials(const redis_lock::Endpoint& endpoint) {
+  auto credentials = endpoint.username + ' ' + endpoint.password;
+  if (const auto& sentinel = endpoint.sentinel)
+    credentials += ' ' + sentinel->username + ' ' + sentinel->password;
+  return credentials.find("${") != credentials.npos;
+}
+
 /// Parses the command line, runs the subcommand, and returns the exit status.
 int dispatch(int argc, char** argv) {
   // Everything after "--" belongs to the command, and is never an option of redis-lock.
@@ -223,7 +237,7 @@ int dispatch(int argc, char** argv) {
   RunOptions run;
   UriSource source;
   std::string name;
-  bool yes = false, all = false;
+  bool yes = false, all = false, is_marker = false;
   auto kind = LockKind::lock;
   auto period = redis_lock::no_expiry;
   CLI::App app{
@@ -277,8 +291,8 @@ int dispatch(int argc, char** argv) {
   auto& show_command = *app.add_subcommand("show", "Show who holds a lock");
   show_command.formatter(std::make_shared<Usage>("show [OPTIONS] NAME"));
   show_command.add_option("NAME", name, "The lock's name");
-  add_kind(show_command, kind);
   add_listing(show_command, listing);
+  add_kind(show_command, kind, is_marker)->excludes("--waiters");
   add_target(show_command, target, source);
 
   auto& reset_command = *app.add_subcommand(
@@ -287,7 +301,7 @@ int dispatch(int argc, char** argv) {
   auto* const all_flag = reset_command.add_flag("--all", all, "All that list shows");
   reset_command.add_option("NAME", name, "The lock's name")->excludes(all_flag);
   reset_command.add_flag("--yes", yes, "Do not ask");
-  add_kind(reset_command, kind);
+  add_kind(reset_command, kind, is_marker)->excludes(all_flag);
   add_target(reset_command, target, source);
 
   const auto runs = [&] { return run_command.parsed() || once_command.parsed(); };
@@ -329,17 +343,28 @@ int dispatch(int argc, char** argv) {
     return is_help ? Status::done : Status::usage;
   }
   hide_uri(argv, separator);
-  if (runs()) {
-    run.command = rest;
-    if (once_command.parsed()) run.once_in = period;
-    if (run.only_tries) run.wait = milliseconds::zero();
-    const auto how = redis_lock_command::run(target, run);
-    if (how.signal != 0) raise_and_exit(how.signal);
-    return how.status;
+  try {
+    if (runs()) {
+      run.command = rest;
+      if (once_command.parsed()) run.once_in = period;
+      if (run.only_tries) run.wait = milliseconds::zero();
+      const auto how = redis_lock_command::run(target, run);
+      if (how.signal != 0) raise_and_exit(how.signal);
+      return how.status;
+    }
+    if (list_command.parsed()) return list(target, listing);
+    if (show_command.parsed())
+      return is_marker ? show_marker(target, name, listing) : show(target, name, listing, kind);
+    if (is_marker) return reset_marker(target, name, yes);
+    return all ? reset_all(target, yes) : reset(target, name, yes, kind);
+  } catch (const redis_lock::Error& error) {
+    log_line(printable(error_text(error)));
+    if (error.code() == redis_lock::errc::authentication_failed &&
+        has_variable_in_credentials(target.endpoint)) {
+      log_line("the user name or password contains \"${\", but variables are not expanded");
+    }
+    return Status::redis_unavailable;
   }
-  if (list_command.parsed()) return list(target, listing);
-  if (show_command.parsed()) return show(target, name, listing, kind);
-  return all ? reset_all(target, yes) : reset(target, name, yes, kind);
 }
 
 }  // namespace
@@ -352,9 +377,6 @@ int main(int argc, char** argv) {
   int status = Status::done;
   try {
     status = dispatch(argc, argv);
-  } catch (const redis_lock::Error& error) {
-    log_line(printable(error_text(error)));
-    status = Status::redis_unavailable;
   } catch (const std::invalid_argument& error) {
     log_line(printable(error_text(error)));
     status = Status::usage;

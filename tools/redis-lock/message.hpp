@@ -1,5 +1,6 @@
 #pragma once
 
+#include <chrono>
 #include <exception>
 #include <string>
 #include <string_view>
@@ -14,6 +15,9 @@ namespace redis_lock_command {
 
 /// Returns the error's message without the prefix "redis_lock: ".
 [[nodiscard]] std::string error_text(const std::exception& error);
+
+/// Formats a duration in seconds, rounded up to a tenth, as in "1.5 s".
+[[nodiscard]] std::string seconds_text(std::chrono::milliseconds time);
 
 /// Estimates how many terminal columns a result of printable() takes, by counting its characters.
 [[nodiscard]] std::size_t width_of(std::string_view printable_text);

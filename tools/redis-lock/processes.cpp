@@ -20,6 +20,7 @@
 #include <thread>
 
 #include "message.hpp"
+#include "signals.hpp"
 
 namespace redis_lock_command {
 namespace {
@@ -34,9 +35,8 @@ bool is_among(const Value& value, std::initializer_list<Value> values) {
   return std::find(values.begin(), values.end(), value) != values.end();
 }
 
-/// Returns whether the signal is a termination signal: one that asks a process to end.
 bool is_termination_signal(int signal) {
-  return is_among(signal, {SIGTERM, SIGINT, SIGHUP, SIGQUIT});
+  return std::ranges::count(termination_signals, signal) > 0;
 }
 
 std::string path_of(pid_t pid, const char* file) {

@@ -12,11 +12,11 @@ _redis_lock() {
 
   local everywhere="--uri --uri-file --key-prefix --signal-prefix --help"
   local -A options=(
-    [run]="-w --wait -n --no-wait --expire --at-least --slots --fencing --fence-prefix --hide-url --single-child -E --conflict-exit-code --grace $everywhere"
-    [once]="--every -w --wait -n --no-wait --expire --fencing --fence-prefix --hide-url --single-child -E --conflict-exit-code --grace $everywhere"
+    [run]="-w --wait -n --no-wait --expire --at-least --slots --fencing --fence-prefix --hide-url --single-child -E --conflict-exit-code --grace --verbose $everywhere"
+    [once]="--every -w --wait -n --no-wait --expire --fencing --fence-prefix --hide-url --single-child -E --conflict-exit-code --grace --verbose $everywhere"
     [list]="--json --waiters $everywhere"
-    [show]="--shared --semaphore --json --waiters $everywhere"
-    [reset]="--shared --semaphore --yes --all $everywhere"
+    [show]="--shared --semaphore --once --json --waiters $everywhere"
+    [reset]="--shared --semaphore --once --yes --all $everywhere"
   )
 
   local subcommand=${words[1]} has_name= i

@@ -20,10 +20,15 @@ _redis-lock() {
     '--fencing[take a fencing token]'
     '--fence-prefix=[prefix of the key that counts the tokens]:prefix: '
     '--hide-url[remove REDIS_URL from the environment]'
+    '--verbose[say whom it waits for, and why it skips]'
     "$name"
   )
   local -a printing=('--json[print JSON]' '--waiters[count the waiters]')
-  local -a kinds=('(--semaphore)--shared[NAME is that of a SharedLock]' '(--shared)--semaphore[NAME is that of a Semaphore]')
+  local -a kinds=(
+    '(--semaphore --once)--shared[NAME is that of a SharedLock]'
+    '(--shared --once)--semaphore[NAME is that of a Semaphore]'
+    '(--shared --semaphore)--once[the marker of once NAME]'
+  )
 
   if ((CURRENT == 2)); then
     _arguments --help'[explain]' --version'[print the version]' '1:subcommand:((

@@ -83,6 +83,15 @@ class Supervisor {
   }
   /// Returns whether the command was terminated because the lock could not be kept.
   [[nodiscard]] bool is_ended_early() const { return phase_ == Phase::ending; }
+  /// Returns whether a signal has asked the command to stop. A pending signal counts, because a
+  /// terminal signals both processes, and the command may end before this one has read the signal.
+  /// An ignored signal other than TERM does not count: a job under nohup(1) is meant to continue.
+  [[nodiscard]] bool was_asked_to_stop() const {
+    return std::ranges::any_of(termination_signals, [this](int signal) {
+      return (passed_on_.contains(signal) || is_pending(signal)) &&
+             (signal == SIGTERM || !is_ignored(signal));
+    });
+  }
 
  private:
   enum class Phase {
@@ -210,7 +219,7 @@ ExitResult run(const Target& target, const RunOptions& run) {
   };
   LockOrPermit turn;
   if (run.once_in) {
-    turn.once = std::make_shared<Once>(target.endpoint, run.name, *run.once_in, options);
+    turn.once = std::make_shared<InspectableOnce>(target.endpoint, run.name, *run.once_in, options);
   } else if (run.slots > 0) {
     turn.permit =
         std::make_shared<Cancellable<Semaphore>>(target.endpoint, run.name, run.slots, options);
@@ -229,7 +238,7 @@ ExitResult run(const Target& target, const RunOptions& run) {
   }
 
   ExitResult end;
-  bool has_run = false, is_ended_early = false;
+  bool has_run = false, is_ended_early = false, was_asked_to_stop = false;
   try {
     if (!lost && turn.is_owned()) {
       std::vector<std::pair<std::string, std::string>> variables{
@@ -242,6 +251,7 @@ ExitResult run(const Target& target, const RunOptions& run) {
       Supervisor supervisor{guardian, signals, turn, lost, run};
       end = supervisor.supervise();
       is_ended_early = supervisor.is_ended_early();
+      was_asked_to_stop = supervisor.was_asked_to_stop();
     }
   } catch (const ExecFailure& failure) {
     log_line(printable(run.command.front()) + ": " + std::strerror(failure.error));
@@ -253,7 +263,13 @@ ExitResult run(const Target& target, const RunOptions& run) {
   guardian.finish();
   std::optional<Error> not_marked;
   const bool succeeded = has_run && end.status == Status::done && end.signal == 0;
-  if (turn.once && succeeded && !is_ended_early) not_marked = mark(*turn.once);
+  // A job that stops between two steps often exits with 0, although its work is not done.
+  if (turn.once && was_asked_to_stop) {
+    log_line('"' + printable(run.name) +
+             "\" was asked to stop by a signal: no marker is stored, so it will run again");
+  } else if (turn.once && succeeded && !is_ended_early) {
+    not_marked = mark(*turn.once);
+  }
   const auto error = unlock(turn, run, has_run);
   if (end.status == Status::not_ended) return end;
   if (lost || is_ended_early || error == errc::lease_lost) {

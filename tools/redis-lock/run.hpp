@@ -38,6 +38,8 @@ struct RunOptions {
   bool hides_url = false;
   /// If true, signals go only to the command, and its descendants are terminated when it ends.
   bool single_child = false;
+  /// If true, reports on the standard error whom it waits for, and why it skips the command.
+  bool verbose = false;
 };
 
 /// How `redis-lock run` and `once` must exit. If `signal` is not 0, it has ended the command or the

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <array>
 #include <cerrno>
 #include <chrono>
 #include <cstdint>
@@ -17,6 +18,9 @@
 #include <system_error>
 
 namespace redis_lock_command {
+
+/// The signals that ask a process to end.
+inline constexpr std::array termination_signals{SIGTERM, SIGINT, SIGHUP, SIGQUIT};
 
 /// Returns whether this process has set the signal to SIG_IGN.
 [[nodiscard]] inline bool is_ignored(int signal) {

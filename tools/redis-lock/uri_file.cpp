@@ -6,10 +6,12 @@
 #include <cerrno>
 #include <cstddef>
 #include <cstring>
+#include <filesystem>
 #include <fstream>
 #include <optional>
 #include <stdexcept>
 #include <string_view>
+#include <system_error>
 #include <utility>
 
 #include <redis_lock/detail/protocol/malformed_uri.hpp>
@@ -44,15 +46,21 @@ std::optional<std::string> utf8_of_utf16(std::string text) {
 /// Finds the URI in the text of a .env file, which it is given piece by piece.
 class UriFinder {
  public:
-  /// Reads whole lines. Returns the URI if one of them has it.
-  [[nodiscard]] std::optional<std::string> read_lines(std::string_view text) {
+  /// Reads whole lines.
+  void read_lines(std::string_view text) {
     for (const auto line : redis_lock::detail::parts_of(text, '\n')) {
       for (const auto part : redis_lock::detail::parts_of(line, '\r')) {
-        if (const auto uri = read_line(part)) return std::string{*uri};
+        const auto uri = read_line(part);
+        if (uri && !uri_) uri_ = unwrapped(*uri);
+        if (uri && unwrapped(*uri) != *uri_) has_conflict_ = true;
       }
     }
-    return std::nullopt;
   }
+
+  /// Returns the first URI of the text so far, or nothing if there is none.
+  [[nodiscard]] const std::optional<std::string>& uri() const { return uri_; }
+  /// Returns whether a later line has set REDIS_URL to another value than uri().
+  [[nodiscard]] bool has_conflict() const { return has_conflict_; }
 
   /// Returns whether the text so far ends inside the quoted value of another variable.
   [[nodiscard]] bool is_inside_quotes() const { return open_quote_ != '\0'; }
@@ -68,7 +76,8 @@ class UriFinder {
     if (line.empty() || line.front() == '#') return std::nullopt;
     if (line.starts_with("export ") || line.starts_with("export\t"))
       line = unindented(line.substr(7));
-    if (line.find("://") < line.find_first_of("= \t")) return line;
+    if (line.find("://") < line.find_first_of("= \t"))
+      return uri_ ? std::nullopt : std::optional{line};
 
     const auto equals = line.find('=');
     if (equals == line.npos) return std::nullopt;
@@ -100,6 +109,8 @@ class UriFinder {
     return value.substr(0, std::min(value.find(" #", from), value.find("\t#", from)));
   }
 
+  std::optional<std::string> uri_;
+  bool has_conflict_ = false;
   char open_quote_ = '\0';  // the quotation mark that ends the current value; '\0' outside quotes
 };
 
@@ -115,18 +126,31 @@ std::string uri_in(const std::string& path) {
   UriFinder finder;
   std::string text;
   std::size_t line_start = 0;
-  for (char byte = 0; file.get(byte);) {
-    if (text.size() == longest) refuse_uri_file(path, "there is no URI in its first 64 KiB");
+  std::error_code ignored;
+  const bool may_stay_open = !std::filesystem::is_regular_file(path, ignored);
+  const auto should_read_on = [&] {
+    return !finder.uri() || !may_stay_open ||
+           (text.size() < longest && file.rdbuf()->in_avail() > 0);
+  };
+  for (char byte = 0; should_read_on() && file.get(byte);) {
+    if (text.size() == longest && !finder.uri())
+      refuse_uri_file(path, "there is no URI in its first 64 KiB");
     text += byte;
     if (byte != '\n' || is_utf16(text)) continue;
-    if (auto uri = finder.read_lines(std::string_view{text}.substr(line_start))) return *uri;
+    finder.read_lines(std::string_view{text}.substr(line_start));
     line_start = text.size();
   }
   if (file.bad()) refuse_uri_file(path, std::strerror(errno));
 
   const auto rest = is_utf16(text) ? utf8_of_utf16(std::move(text)) : text.substr(line_start);
   if (!rest) refuse_uri_file(path, "it looks like UTF-16, but cannot be read: save it as UTF-8");
-  if (auto uri = finder.read_lines(*rest)) return *uri;
+  finder.read_lines(*rest);
+  if (finder.has_conflict()) {
+    refuse_uri_file(path,
+                    "REDIS_URL is set more than once, to different values, and programs disagree "
+                    "on which one counts: keep one line");
+  }
+  if (finder.uri()) return *finder.uri();
   if (finder.is_inside_quotes())
     refuse_uri_file(path, "the quotation mark that ends the value of a variable is missing");
   refuse_uri_file(path, "no line is a URI, such as redis://localhost:6379, or sets REDIS_URL");
@@ -136,7 +160,7 @@ std::string uri_in(const std::string& path) {
 
 redis_lock::Endpoint read_uri_file(const std::string& path) {
   const auto uri = uri_in(path);
-  if (unwrapped(uri).empty()) refuse_uri_file(path, "REDIS_URL is empty");
+  if (uri.empty()) refuse_uri_file(path, "REDIS_URL is empty");
   try {
     return redis_lock::Endpoint::parse(uri);
   } catch (const redis_lock::detail::MalformedUri& malformed) {
