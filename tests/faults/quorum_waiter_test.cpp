@@ -109,25 +109,25 @@ TEST_F(QuorumQueue, GrantsAClaimThatIsExtendedBeforeLockReturns) {
 
 TEST_F(QuorumQueue, IsLeftIfTheFirstNodeHasMissedTheRelease) {
   hold_on({0});
-  QuorumLock waiter{proxies.clients(), name};
+  const auto shared = proxies.clients();
   // If the first node replies late, the waiter gets the lock without ever seeing the leftover.
   ASSERT_TRUE(eventually([&] {
     const Stopwatch watch;
+    QuorumLock waiter{shared, name};
     const std::unique_lock guard{waiter, soon};
     EXPECT_TRUE(guard);
     EXPECT_LT(watch.elapsed(), soon);
     return proxies.first().seen("BLPOP") > 0;
   }));
   const auto waits = proxies.first().seen("BLPOP");
-  ASSERT_TRUE(waiter.try_lock_for(soon));
-  EXPECT_EQ(proxies.first().seen("BLPOP"), waits) << "the lock object remembers the leftover";
-  waiter.unlock();
-  // A new lock object waits at the leftover until its deadline, and then tries once more. It skips
-  // that try if the node ends the BLPOP more than 20 ms late, as it may on a busy machine.
-  const auto clients = nodes.clients();
+  for (int i = 0; i < 3; ++i) ASSERT_TRUE(QuorumLock(shared, name).try_lock_for(soon));
+  EXPECT_EQ(proxies.first().seen("BLPOP"), waits) << "the Clients remember the leftover";
+  // A caller with new Clients waits at the leftover until its deadline, and then tries once more.
+  // It skips that try if the node ends the BLPOP more than 20 ms late, as it may on a busy machine.
   EXPECT_TRUE(eventually([&] {
     nodes.redis(0).reset_stats();
-    return QuorumLock(clients, name).try_lock_for(200ms) && nodes.redis(0).calls_of("blpop") > 0;
+    QuorumLock waiter{nodes.clients(), name};
+    return waiter.try_lock_for(200ms) && nodes.redis(0).calls_of("blpop") > 0;
   })) << "a try at the deadline";
 }
 
@@ -146,6 +146,29 @@ TEST_F(QuorumQueue, MovesToANodeThatIsBackAndResendsTheLostRelease) {
   // the key would block this very waiter, so the release must not wait for the end of the call.
   EXPECT_TRUE(eventually([&] { return releases_of(id, second) > 1; }));
   release_on({2, 1, 0});
+  EXPECT_TRUE(receiver.get().guard);
+}
+
+TEST_F(QuorumQueue, MovesBackToANodeThatHasRefusedTheWait) {
+  hold_on({0, 1, 2});
+  QuorumLock waiter{nodes.clients(), name};
+  nodes.redis(0).say("ACL SETUSER default -blpop");
+  auto receiver = begin(waiter);
+  ASSERT_TRUE(eventually([&] { return !waiter.nodes()[0].works; }));
+  ASSERT_TRUE(are_queued({0, 1, 0}));
+  nodes.redis(0).say("ACL SETUSER default +blpop");
+  EXPECT_TRUE(are_queued({1, 0, 0}));
+  release_on({2, 1, 0});
+  EXPECT_TRUE(receiver.get().guard);
+}
+
+TEST_F(QuorumQueue, FormsAtTheSecondNodeWhileTheFirstIsFrozen) {
+  hold_on({1, 2});
+  proxies.first().pause();
+  QuorumLock waiter{proxies.clients("connect_timeout=600s&command_timeout=600s"), name};
+  auto receiver = begin(waiter);
+  ASSERT_TRUE(are_queued({0, 1, 0}));
+  release_on({2, 1});
   EXPECT_TRUE(receiver.get().guard);
 }
 
@@ -207,6 +230,25 @@ TEST_F(QuorumConnections, ToFrozenNodesAreRetriedOnlyForALongRetryFor) {
   EXPECT_FALSE(receiver.was_called());
   nodes.server(1).resume();
   EXPECT_TRUE(receiver.get().guard);
+}
+
+TEST_F(QuorumConnections, ToAnyMajorityAreEnoughForARelease) {
+  for (const bool is_frozen : {true, false}) {
+    nodes.command("DEL", key);
+    hold_on({2});  // so the lock is held on a bare majority
+    QuorumLock lock{nodes.clients("command_timeout=600s&connect_timeout=600s"), name,
+                    leased_for(600s)};
+    ASSERT_TRUE(lock.try_lock_for(soon));
+    is_frozen ? nodes.server(0).pause() : nodes.server(0).kill();
+    const Stopwatch watch;
+    std::error_code error;
+    lock.unlock(error);
+    EXPECT_FALSE(error) << error.message();
+    EXPECT_LT(watch.elapsed(), soon);
+    EXPECT_FALSE(nodes.redis(1).exists(key));
+    EXPECT_EQ(nodes.redis(2).string("GET", key), "holder");
+    if (is_frozen) nodes.server(0).resume();
+  }
 }
 
 /// A held lock whose last node is far away.

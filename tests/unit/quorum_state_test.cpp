@@ -138,6 +138,30 @@ TEST_F(QuorumStates, AskOneThatKeepsRefusingWithEachRenewal) {
   EXPECT_EQ(leases.due(2), start + 1s);
 }
 
+TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyIsDown) {
+  leases.release(start + 10ms);
+  answer(1, leases.next(1, start + 10ms), grant, start + 11ms);
+  EXPECT_EQ(leases.due(2), Time::max()) << "it has no key";
+  leases.set_link(0, QuorumState::Reachability::down, {});
+  leases.advance(start + 12ms);
+  EXPECT_FALSE(leases.verdict()) << "only one node has replied";
+  ASSERT_LE(leases.due(2), start + 12ms);
+  answer(2, leases.next(2, start + 12ms), gone, start + 13ms);
+  EXPECT_EQ(leases.verdict(), ScriptResult::ok);
+  EXPECT_NE(leases.due(0), Time::max()) << "the failed node still gets its release";
+}
+
+TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyHangs) {
+  leases.release(start + 10ms);
+  (void)leases.next(0, start + 10ms);
+  answer(1, leases.next(1, start + 10ms), grant, start + 11ms);
+  ASSERT_EQ(leases.next_check(), start + 510ms);
+  leases.advance(start + 510ms);
+  ASSERT_LE(leases.due(2), start + 510ms);
+  answer(2, leases.next(2, start + 510ms), gone, start + 511ms);
+  EXPECT_EQ(leases.verdict(), ScriptResult::ok);
+}
+
 /// A caller that has asked three nodes for a lock which others want, too.
 class WaiterOnNodes : public ThreeNodes {
  protected:
@@ -198,6 +222,43 @@ TEST_F(WaiterOnNodes, ReadsANodeAgainThatWasDown) {
   ASSERT_EQ(leases.next(1, start + 1ms).kind, Kind::queue);
   read({"another", "another", "another"}, start + 3001ms);
   EXPECT_EQ(leases.queued_at(), 0U);
+}
+
+TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWait) {
+  leases.failed(0, queue(), true, start + 2ms);
+  read({"another", "another", "another"}, start + 2ms);
+  ASSERT_EQ(leases.queued_at(), 1U);
+  ASSERT_EQ(leases.next(1, start + 2ms).kind, Kind::queue);
+  read({"another", "another", "another"}, start + 3002ms);
+  EXPECT_EQ(leases.queued_at(), 0U);
+}
+
+TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften) {
+  leases.failed(0, queue(), true, start + 2ms);
+  auto now = start + 2ms;
+  for (; now < start + 10s; now += 1s) {
+    read({"another", "another", "another"}, now);
+    if (leases.queued_at() == 0) break;
+    answer(1, leases.next(1, now), refusal, now + 1s);
+  }
+  EXPECT_EQ(now, start + 3002ms);
+}
+
+TEST_F(WaiterOnNodes, AwaitsTheConnectionToTheFirstNodeOnlyBriefly) {
+  leases.set_link(0, QuorumState::Reachability::connecting, {});
+  for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
+  EXPECT_EQ(leases.queued_at(), redis_lock::detail::no_node);
+  ASSERT_EQ(leases.next_check(), start + 21ms);
+  leases.advance(start + 21ms);
+  EXPECT_EQ(leases.queued_at(), 1U);
+}
+
+TEST_F(WaiterOnNodes, DoesNotKeepAKeyForANodeThatNeverConnects) {
+  leases.set_link(2, QuorumState::Reachability::connecting, {});
+  answer(0, asked[0], grant, start + 1ms);
+  answer(1, asked[1], refusal, start + 1ms);
+  leases.advance(start + 21ms);
+  EXPECT_EQ(leases.next(0, start + 21ms).kind, Kind::release);
 }
 
 TEST_F(WaiterOnNodes, MovesWhenAnEarlierNodeAnswersLate) {

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <exception>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <utility>
@@ -17,6 +18,7 @@
 #include <redis_lock/detail/lock/renewer.hpp>
 #include <redis_lock/detail/quorum/keeper.hpp>
 #include <redis_lock/detail/quorum/quorum_channels.hpp>
+#include <redis_lock/detail/quorum/rivals.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/node_status.hpp>
 
@@ -44,6 +46,9 @@ struct QuorumClientState final : ClientState::QuorumHook {
   std::mutex mutex;
   /// The NodeSets whose first node is this Client. Guarded by `mutex`.
   std::vector<std::weak_ptr<NodeSet>> known;
+  /// The suspects of the locks whose first node is this Client, by the hash of the lock's key. They
+  /// are kept here because a NodeSet ends with its last lock object. Guarded by `mutex`.
+  std::map<std::size_t, std::vector<Suspect>> suspects;
 };
 
 /// The servers of a QuorumLock, with the jobs that serve them: a Renewer, a QuorumKeeper and a
@@ -121,6 +126,23 @@ class NodeSet : Pinned {
     return statuses;
   }
 
+  /// Keeps the suspects (see Rivals) that an acquisition has found, so that the next lock object
+  /// need not wait again to recognize a leftover.
+  void remember_suspects(std::size_t key_hash, const std::vector<Suspect>& suspects) const {
+    auto& first = QuorumClientState::of(client());
+    const std::lock_guard guard{first.mutex};
+    if (first.suspects.size() >= max_locks_with_suspects) first.suspects.clear();
+    first.suspects[key_hash] = suspects;
+  }
+  /// Returns what remember_suspects() has kept: one entry for each node, or no entries.
+  [[nodiscard]] std::vector<Suspect> recall_suspects(std::size_t key_hash) const {
+    auto& first = QuorumClientState::of(client());
+    const std::lock_guard guard{first.mutex};
+    const auto found = first.suspects.find(key_hash);
+    if (found == first.suspects.end() || found->second.size() != size()) return {};
+    return found->second;
+  }
+
   /// Returns the Client of node `i`. The first Client keeps the statistics of the QuorumLocks, and
   /// its I/O loop serves all nodes.
   [[nodiscard]] ClientState& client(std::size_t i = 0) const noexcept { return *clients_[i]; }
@@ -178,6 +200,7 @@ class NodeSet : Pinned {
   /// How long pending replies and untaken connections are left for the next caller, before the I/O
   /// loop deals with them.
   static constexpr milliseconds until_maintained{100};
+  static constexpr std::size_t max_locks_with_suspects = 1024;
 
   /// Returns the smallest value of the member `time` among the endpoints of all nodes.
   [[nodiscard]] milliseconds least(milliseconds Endpoint::*time) const {

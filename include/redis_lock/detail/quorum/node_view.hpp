@@ -94,6 +94,9 @@ struct NodeView {
   Time retry_at{};       // the earliest time for the next request
   milliseconds pause{};  // the current back-off, from which `retry_at` was computed
 
+  /// The time at which the latest BLPOP request failed.
+  Time wait_failed_at{};
+
   /// The number of consecutive grants or extensions with at most a third of the lease left when
   /// their reply arrived.
   unsigned late_grants = 0;
@@ -128,6 +131,11 @@ struct NodeView {
 
   /// Returns whether the node is reachable, and has no overdue reply.
   [[nodiscard]] bool works() const noexcept { return link == Reachability::open && !is_silent; }
+  /// Returns whether a connection is being opened, and is not overdue.
+  [[nodiscard]] bool connects_soon() const noexcept {
+    return link == Reachability::connecting && !is_silent;
+  }
+  [[nodiscard]] bool is_expected_soon() const noexcept { return works() || connects_soon(); }
   /// Returns whether a waiter knows who has the key: the waiter itself, another id, or nobody.
   [[nodiscard]] bool is_known() const noexcept {
     return has_key || !holder.empty() || read == Read::received;

@@ -87,7 +87,7 @@ class QuorumState {
   /// id of this lock object if its release may still be in flight, and empty otherwise.
   void acquire(const IdSource& ids, Time now, std::string_view released = {}) {
     ids_ = &ids;
-    is_contended_ = had_majority_reply_ = false;
+    is_contended_ = had_majority_reply_ = releases_everywhere_ = false;
     duplicate_node_ = no_node;
     released_ = acquisition_of(released);
     unsettled_ = {};
@@ -197,6 +197,7 @@ class QuorumState {
       if (request.id != node.id || request.kind != node.asked) return;
       if (request.kind == Kind::queue) {
         node.refuses_waits = refuses;
+        node.wait_failed_at = now;
         end_wait(request, now);
       }
       if (refuses) node.asked = Kind::none;
@@ -218,6 +219,7 @@ class QuorumState {
   /// Evaluates the inputs so far: advances an acquisition, or detects that a held lock has expired.
   void advance(Time now) {
     if (phase_ == Phase::acquiring) decide(now);
+    if (phase_ == Phase::released) widen_stalled_release(now);
     if (phase_ != Phase::held || now < held_until()) return;
     // The lock is lost. Keys obtained from now on would only block the next holder.
     ends_at_ = Time::min();
@@ -236,7 +238,8 @@ class QuorumState {
     if (node.asked != Kind::none) return never;
     switch (phase_) {
       case Phase::held: return due_while_held(node);
-      case Phase::released: return node.has_key && !node.is_released ? node.retry_at : never;
+      case Phase::released:
+        return (node.has_key || releases_everywhere_) && !node.is_released ? node.retry_at : never;
       default: return never;
     }
   }
@@ -258,6 +261,7 @@ class QuorumState {
     node.asked_at = now;
     if (phase_ == Phase::released) {
       node.asked = Kind::release;
+      if (!node.has_key) node.id = id_;
       return {Kind::release, node.id, now, node.asked_lease};
     }
     const bool is_held = phase_ == Phase::held;
@@ -344,6 +348,8 @@ class QuorumState {
       is_taken = is_taken || node.was_taken;
     }
     if (counting < majority()) return is_taken ? ScriptResult::other_holder : ScriptResult::gone;
+    const auto is_released = [](const NodeView& node) { return node.is_released; };
+    if (releases_everywhere_ && count(is_released) >= majority()) return ScriptResult::ok;
     if (unbroken_until_ < asked_since_) return std::nullopt;
     return extended >= majority() || phase_ == Phase::released ? ScriptResult::ok
                                                                : ScriptResult::not_expirable;
@@ -390,7 +396,7 @@ class QuorumState {
     return id;
   }
 
-  /// What the lock object remembers between acquisitions. Set it before acquire(), and save it
+  /// What the process remembers between acquisitions. Set it before acquire(), and save it
   /// afterwards.
   WaiterMemory memory;
 
@@ -478,6 +484,17 @@ class QuorumState {
     }
   }
 
+  /// Sends the release to the nodes without the key too, if the keys that count cannot confirm it
+  /// soon. That happens if the lock was held on a bare majority, of which one node has failed. The
+  /// replies of any majority then show that the lock is free.
+  void widen_stalled_release(Time now) {
+    next_check_ = never;
+    if (releases_everywhere_ || verdict()) return;
+    const auto widen_at = asked_since_ + timing::longest_hand_off;
+    releases_everywhere_ = now >= widen_at || is_hopeless();
+    if (!releases_everywhere_) next_check_ = widen_at;
+  }
+
   /// Forgets the key on `node`, and schedules its release if the node has or may still grant it. If
   /// `wakes` is false, the release wakes no waiter.
   static void release_node(NodeView& node, bool wakes = true) {
@@ -515,13 +532,17 @@ class QuorumState {
     majority_at_ = never;
   }
   /// Starts a round of requests to all nodes at the time `at`, including nodes that were down.
-  /// Forgets what the nodes have reported about other ids.
+  /// Forgets what the nodes have reported about other ids. Also forgets a refusal of BLPOP that is
+  /// a probe interval old: if the node has recovered, later callers queue there, and would overtake
+  /// this waiter again and again.
   void begin_round(Stage stage, Time at) {
     stage_ = stage;
     round_at_ = at;
+    connect_by_ = never;
     for (auto& node : nodes_) {
       if (!node.has_key) node.last_result.reset();
       node.holder.clear();
+      if (at >= node.wait_failed_at + timing::probe_interval) node.refuses_waits = false;
       node.read = stage == Stage::voting ? Read::none : Read::due;
       node.retry_at = at;
       node.pause = {};
@@ -630,10 +651,10 @@ class QuorumState {
         ++tally.won;
       }
       if (!is_pending(node, now) && !node.is_due && node.asked != Kind::take) continue;
-      if (node.works() || node.link == Reachability::connecting) {
+      if (node.is_expected_soon()) {
         ++tally.expected;
       } else if (node.link != Reachability::down) {
-        ++(node.link == Reachability::open ? tally.late : tally.slow_to_connect);
+        ++(node.link == Reachability::slow ? tally.slow_to_connect : tally.late);
       }
     }
     tally.has_majority = tally.won + tally.taken >= majority();
@@ -667,12 +688,26 @@ class QuorumState {
     next_check_ = now < deadline_ ? deadline_ : never;
     if (stage_ == Stage::queued && !stays_queued(now)) leave_queue(now);
     if (phase_ != Phase::acquiring) return;
+    mark_overdue_connections(now);
     if (stage_ == Stage::reading) {
       decide_on_reads(now);
     } else if (stage_ == Stage::voting) {
       decide_on_votes(now);
     }
     if (queued_at() != no_node) review_queue(now);
+  }
+
+  /// Marks the nodes that are still connecting as overdue, once they have had as long again as the
+  /// majority needed to reply. A frozen node accepts a connection, and fails only after a timeout.
+  /// A waiter that awaited that timeout would not notice a release in the meantime.
+  void mark_overdue_connections(Time now) {
+    for (auto& node : nodes_) {
+      if (!node.connects_soon() || !tally(now).has_majority) continue;
+      const auto took = std::max<Time::duration>(linger_to_connect, now - round_at_);
+      connect_by_ = std::min(connect_by_, now + took);
+      node.is_silent = now >= connect_by_;
+      if (!node.is_silent) next_check_ = std::min(next_check_, connect_by_);
+    }
   }
 
   /// Decides the next move in Stage::reading. Starts a vote if a majority of the nodes is free and
@@ -791,7 +826,7 @@ class QuorumState {
     const auto arbiter = rivals.arbiter();
     // Other waiters queue at the first node that works, so its connection is worth waiting for.
     for (std::size_t i = 0; i < nodes_.size() && i < arbiter; ++i) {
-      if (nodes_[i].link == Reachability::connecting) return;
+      if (nodes_[i].connects_soon()) return;
     }
     auto node = rivals.queue_node();
     if (node == no_node && arbiter == no_node) return end(Phase::stuck);  // all refuse BLPOP
@@ -918,8 +953,9 @@ class QuorumState {
   Time asked_since_ = Time::min();
   /// The end of the lease that was requested last, or Time::min() if the lock is lost.
   Time ends_at_ = Time::min();
-  Time renews_until_ = Time::min();  // see renew_until()
-  milliseconds extension_{};         // the lease of the latest extend()
+  Time renews_until_ = Time::min();   // see renew_until()
+  milliseconds extension_{};          // the lease of the latest extend()
+  bool releases_everywhere_ = false;  // see widen_stalled_release()
   // State that is used only while acquiring:
   const IdSource* ids_ = nullptr;
   Stage stage_ = Stage::voting;
@@ -932,6 +968,7 @@ class QuorumState {
   std::size_t queue_node_ = no_node;  // the node at which the waiter last queued
   std::size_t duplicate_node_ = no_node;
   Time round_at_{};             // when the present round of requests began
+  Time connect_by_ = never;     // when a node that is still connecting becomes overdue
   Time next_round_at_ = never;  // when a queued waiter reads all nodes again
   /// The caller's deadline; the time at which a majority had granted the lease, or `never`; and the
   /// time at which advance() must run again.

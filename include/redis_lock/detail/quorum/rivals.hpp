@@ -25,7 +25,7 @@ struct Suspect {
   bool is_leftover = false;
 };
 
-/// What a lock object remembers from one acquisition to the next.
+/// What a process remembers about a lock from one acquisition to the next.
 struct WaiterMemory {
   /// Whether the latest acquisition found another id. The next one then begins by reading, so that
   /// it takes no keys that a woken waiter or a holder needs.
@@ -62,8 +62,7 @@ class Rivals {
   /// all keys found belong to the rival on the arbiter.
   [[nodiscard]] bool are_known() const {
     const auto is_expected = [this](std::size_t i) {
-      const auto& node = nodes_[i];
-      return !node.is_known() && (node.works() || node.link == NodeView::Reachability::connecting);
+      return !nodes_[i].is_known() && nodes_[i].is_expected_soon();
     };
     const auto taken = count([this](std::size_t i) { return has_key(i); });
     if (taken == 0 || count(is_expected) == 0) return true;
