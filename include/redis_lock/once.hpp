@@ -9,54 +9,9 @@
 #include <redis_lock/cache.hpp>
 #include <redis_lock/client.hpp>
 #include <redis_lock/detail/base/config.hpp>
-#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/impl/value_lock.hpp>
 #include <redis_lock/lock.hpp>
 #include <redis_lock/options.hpp>
-
-namespace redis_lock::detail {
-
-/// The lock and the marker of one call_once(). The marker records that the function has run, and is
-/// stored like a Cache value with the prefix `once:`. The lock is the ValueLock of that value.
-class Once : public ValueLock {
- public:
-  /// Checks the arguments. No I/O. Throws std::invalid_argument, which names the argument.
-  Once(Client client, const std::string& name, std::chrono::milliseconds period, Options options);
-
-  enum class Turn : unsigned char {
-    ours,  // the lock is acquired and there is no marker, so the caller must run f
-    done,  // the marker exists: f has already run
-    busy   // `max_wait` has passed, or the wait was cancelled
-  };
-  /// Blocks until the lock is acquired or the marker exists, for at most `max_wait`, and returns
-  /// which of these happened. If `max_wait` is not positive, tries once. Throws Error.
-  [[nodiscard]] Turn await_turn(std::chrono::milliseconds max_wait,
-                                Cancellation* cancellation = nullptr);
-  /// Runs f, and stores the marker. Returns true.
-  template <class F>
-  bool run(F&& f) {
-    const auto call = [&](Lock& lock) -> std::string {
-      invoke_with(std::forward<F>(f), lock);
-      return {};
-    };
-    (void)make(FunctionRef<std::string(Lock&)>{call});
-    mark();
-    return true;
-  }
-#ifdef __cpp_lib_jthread
-  /// Waits like await_turn(no_expiry). Throws std::system_error with operation_canceled when stop
-  /// is requested.
-  [[nodiscard]] Turn await_turn(const std::stop_token& token);
-#endif
-  /// Stores the marker for `period`, with the id of this acquisition as its value. Throws like
-  /// Lock::guarded_set().
-  void mark() { store(id(), period_); }
-
- private:
-  std::string name_;
-  std::chrono::milliseconds period_;
-};
-
-}  // namespace redis_lock::detail
 
 namespace redis_lock {
 

@@ -3,6 +3,7 @@
 
 #include <list>
 
+#include <redis_lock/detail/impl/value_lock.hpp>
 #include <redis_lock/detail/lock/value_queue.hpp>
 
 #include "integration.hpp"

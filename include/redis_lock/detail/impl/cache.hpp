@@ -25,6 +25,7 @@
 #include <redis_lock/detail/base/single_flight.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
+#include <redis_lock/detail/impl/value_lock.hpp>
 #include <redis_lock/detail/lock/client_state.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/value_queue.hpp>

@@ -1,0 +1,118 @@
+#pragma once
+
+// The locks under which Cache and call_once() compute a value. Their members are defined in
+// impl/cache.hpp and impl/once.hpp.
+
+#include <chrono>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include <redis_lock/client.hpp>
+#include <redis_lock/detail/base/config.hpp>
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/lock.hpp>
+#include <redis_lock/options.hpp>
+
+namespace redis_lock::detail {
+
+class Cancellation;
+
+/// Lock under which one caller computes a value in Redis, while the others wait for the value. Its
+/// name is the key of the value.
+class ValueLock : public Lock {
+ public:
+  using Lock::Lock;
+
+  /// The result of find(): the value, if it exists, and whether it is old enough to be refreshed.
+  struct Found {
+    std::optional<std::string> value{};
+    bool is_due = false;
+  };
+  /// Reads the value. `ttl` is the time to live with which it was stored, from which its age is
+  /// derived. The value is due for a refresh if that age has reached `refresh_after`. If Redis is
+  /// unreachable, throws Error not much later than `retry_deadline` or the cancellation.
+  [[nodiscard]] Found find(std::chrono::milliseconds ttl, std::chrono::milliseconds refresh_after,
+                           const Deadline& retry_deadline, Cancellation* cancellation = nullptr);
+  /// Returns whether one script can access both the value and this lock. That is false only if they
+  /// are in different slots of a cluster.
+  [[nodiscard]] bool is_beside_value() const;
+  /// Returns a string that is equal for those callers in this process that may share the value.
+  [[nodiscard]] std::string value_identity() const;
+
+  /// Blocks until the lock is acquired, the value exists, the deadline has passed, or the wait is
+  /// cancelled. Returns true only if the lock was acquired. If the value exists, stores it in
+  /// `*found`. If `found` is null, waits only for the lock.
+  ///
+  /// Throws like lock(). If Redis is unreachable, throws not much later than `retry_deadline`.
+  /// Throws std::system_error with resource_deadlock_would_occur if this thread is computing the
+  /// value.
+  [[nodiscard]] bool acquire(const Deadline& deadline, const Deadline& retry_deadline,
+                             std::optional<std::string>* found,
+                             Cancellation* cancellation = nullptr);
+  /// Waits like acquire() for the value or the lock, but in the ValueQueue of this process, so that
+  /// the value may come from another caller. `called` is when the caller began to want the value.
+  /// Sets `value` if there is one, and returns whether the lock is acquired.
+  [[nodiscard]] bool await_value(Time called, const Deadline& deadline,
+                                 std::optional<std::string>& value);
+  /// Calls the given function, which reads the value before the lock is acquired. Returns true, or
+  /// false if the read failed after `cancellation` was requested. Any other Error is reported as a
+  /// failed wait for the lock, and thrown.
+  [[nodiscard]] bool begin_by(const FunctionRef<void()>& read_value,
+                              const Cancellation* cancellation = nullptr);
+  /// Throws std::system_error with resource_deadlock_would_occur if this thread is computing the
+  /// value. `operation` names the call in the message.
+  void refuse_if_computing(const char* operation);
+  /// Computes the value: returns the result of `create(*this)`. During that call, any attempt of
+  /// this thread to acquire() the same value throws, because it would deadlock.
+  [[nodiscard]] std::string make(const FunctionRef<std::string(Lock&)>& create);
+  /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
+  /// Callers that wait only for the lock may be queued among them, and each of those also consumes
+  /// a signal. After a lost reply, sends the value again, for up to Endpoint::retry_for.
+  void store(std::string_view value, std::chrono::milliseconds ttl);
+};
+
+/// The lock and the marker of one call_once(). The marker records that the function has run, and is
+/// stored like a Cache value with the prefix `once:`. The lock is the ValueLock of that value.
+class Once : public ValueLock {
+ public:
+  /// Checks the arguments. No I/O. Throws std::invalid_argument, which names the argument.
+  Once(Client client, const std::string& name, std::chrono::milliseconds period, Options options);
+
+  enum class Turn : unsigned char {
+    ours,  // the lock is acquired and there is no marker, so the caller must run f
+    done,  // the marker exists: f has already run
+    busy   // `max_wait` has passed, or the wait was cancelled
+  };
+  /// Blocks until the lock is acquired or the marker exists, for at most `max_wait`, and returns
+  /// which of these happened. If `max_wait` is not positive, tries once. Throws Error.
+  [[nodiscard]] Turn await_turn(std::chrono::milliseconds max_wait,
+                                Cancellation* cancellation = nullptr);
+  /// Runs f, and stores the marker. Returns true.
+  template <class F>
+  bool run(F&& f) {
+    const auto call = [&](Lock& lock) -> std::string {
+      invoke_with(std::forward<F>(f), lock);
+      return {};
+    };
+    (void)make(FunctionRef<std::string(Lock&)>{call});
+    mark();
+    return true;
+  }
+#ifdef __cpp_lib_jthread
+  /// Waits like await_turn(no_expiry). Throws std::system_error with operation_canceled when stop
+  /// is requested.
+  [[nodiscard]] Turn await_turn(const std::stop_token& token);
+#endif
+  /// Stores the marker for `period`, with the id of this acquisition as its value. Throws like
+  /// Lock::guarded_set().
+  void mark() { store(id(), period_); }
+
+ private:
+  std::string name_;
+  std::chrono::milliseconds period_;
+};
+
+}  // namespace redis_lock::detail
