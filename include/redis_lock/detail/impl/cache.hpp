@@ -93,11 +93,9 @@ class ComputeScope : Pinned {
 /// key. Returns their replies, none of which is an error. Reconnects and retries until
 /// `retry_deadline` at the latest, or until `cancellation` (which may be null) is requested. Throws
 /// Error, whose message names `operation`.
-[[nodiscard]] inline std::vector<Reply> ask_about_value(ClientState& client, const char* operation,
-                                                        const std::string& name,
-                                                        const Commands& commands,
-                                                        const Deadline& retry_deadline = never,
-                                                        Cancellation* cancellation = nullptr) {
+[[nodiscard]] inline std::vector<Reply> run_value_commands(
+    ClientState& client, const char* operation, const std::string& name, const Commands& commands,
+    const Deadline& retry_deadline = never, Cancellation* cancellation = nullptr) {
   require_size("key", name, size_limit::name);
   auto limits = client.limits(client.slot_of(name));
   limits.deadline = retry_deadline;
@@ -115,16 +113,16 @@ REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::find(milliseconds ttl, millise
   Commands commands;
   commands.add({"GET", name()}).expect_data();
   if (refresh_after != no_expiry) commands.add({"PTTL", name()});
-  const auto replies = ask_about_value(state().backend().client(), "get", name(), commands,
-                                       retry_deadline, cancellation);
+  const auto replies = run_value_commands(state().backend().client(), "get", name(), commands,
+                                          retry_deadline, cancellation);
   Found found{string_of(replies.front(), "GET")};
   if (replies.size() == 1) return found;
   const milliseconds left{integer_of(replies.back(), "PTTL")};
-  found.is_due = left >= left.zero() && ttl - left >= refresh_after;
+  found.needs_refresh = left >= left.zero() && ttl - left >= refresh_after;
   return found;
 }
 
-REDIS_LOCK_DEFINITION bool ValueLock::is_beside_value() const {
+REDIS_LOCK_DEFINITION bool ValueLock::shares_slot_with_value() const {
   const auto& client = state().backend().client();
   return !client.is_cluster() ||
          slot_of(name()) == slot_of(routable_keys(true, name(), state().options()).lock);
@@ -151,7 +149,7 @@ REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
 REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& deadline,
                                                   std::optional<std::string>& value) {
   const auto wait_at_server = [&] {
-    if (is_beside_value()) return acquire(deadline, deadline, &value);
+    if (shares_slot_with_value()) return acquire(deadline, deadline, &value);
     const bool is_acquired = acquire(deadline, deadline, nullptr);
     value = find(no_expiry, no_expiry, deadline).value;
     return is_acquired;
@@ -175,7 +173,7 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
     with_error_context("lock", name(),
                        [&] { return queue->outage().inherit(called, endpoint.retry_for); });
   };
-  (void)begin_by(FunctionRef<void()>{check_outage});
+  (void)run_as_part_of_wait(FunctionRef<void()>{check_outage});
   const auto requested_at = Time::clock::now();
   try {
     const bool is_acquired = wait_at_server();
@@ -188,8 +186,8 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
   }
 }
 
-REDIS_LOCK_DEFINITION bool ValueLock::begin_by(const FunctionRef<void()>& read_value,
-                                               const Cancellation* cancellation) {
+REDIS_LOCK_DEFINITION bool ValueLock::run_as_part_of_wait(const FunctionRef<void()>& read_value,
+                                                          const Cancellation* cancellation) {
   BlockingWaitReporter waiting{state().process().dispatcher};
   try {
     read_value();
@@ -222,7 +220,8 @@ REDIS_LOCK_DEFINITION void ValueLock::refuse_if_computing(const char* operation)
                           describe(operation, name()) + "this thread is making it");
 }
 
-REDIS_LOCK_DEFINITION std::string ValueLock::make(const FunctionRef<std::string(Lock&)>& create) {
+REDIS_LOCK_DEFINITION std::string ValueLock::compute(
+    const FunctionRef<std::string(Lock&)>& create) {
   const ComputeScope making{*this};
   return create(*this);
 }
@@ -246,8 +245,8 @@ REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds
 
 REDIS_LOCK_DEFINITION std::optional<std::string> Cache::get(const std::string& key) {
   const auto name = prefix_ + key;
-  const auto replies = detail::ask_about_value(*client_.state_, "get", name,
-                                               detail::Commands{}.add({"GET", name}).expect_data());
+  const auto replies = detail::run_value_commands(
+      *client_.state_, "get", name, detail::Commands{}.add({"GET", name}).expect_data());
   return detail::string_of(replies.front(), "GET");
 }
 
@@ -263,7 +262,7 @@ REDIS_LOCK_DEFINITION void Cache::set(const std::string& key, std::string_view v
   } else {
     command.add({"SET", name, value, "PX", expire});
   }
-  (void)detail::ask_about_value(*client_.state_, "set", name, command);
+  (void)detail::run_value_commands(*client_.state_, "set", name, command);
 }
 
 REDIS_LOCK_DEFINITION void Cache::set(Lock& lock, std::string_view value,
@@ -275,8 +274,8 @@ REDIS_LOCK_DEFINITION void Cache::set(Lock& lock, std::string_view value,
 
 REDIS_LOCK_DEFINITION bool Cache::erase(const std::string& key) {
   const auto name = prefix_ + key;
-  const auto replies = detail::ask_about_value(*client_.state_, "erase", name,
-                                               detail::Commands{}.add({"DEL", name}));
+  const auto replies = detail::run_value_commands(*client_.state_, "erase", name,
+                                                  detail::Commands{}.add({"DEL", name}));
   return detail::integer_of(replies.front(), "DEL") > 0;
 }
 
@@ -330,17 +329,17 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   const detail::Deadline deadline = detail::after(asked, terms.max_wait);
   detail::ValueLock mutex{client_, name, std::move(options)};
   Cache copy = *this;  // exit() may destroy a static Cache while this thread waits for the lock
-  const bool is_guarded = mutex.is_beside_value();
+  const bool is_guarded = mutex.shares_slot_with_value();
   detail::ValueLock::Found found;
   const auto find_now = [&] { found = mutex.find(ttl, terms.refresh_after, deadline); };
   bool is_acquired = false;
   try {
-    (void)mutex.begin_by(detail::FunctionRef<void()>{find_now});
+    (void)mutex.run_as_part_of_wait(detail::FunctionRef<void()>{find_now});
     if (!found.value) {
       is_acquired = mutex.await_value(asked, deadline, found.value);
-      found.is_due = false;  // a value found now was just computed by another caller
+      found.needs_refresh = false;  // a value found now was just computed by another caller
     }
-    if (found.value && !found.is_due) return *std::move(found.value);
+    if (found.value && !found.needs_refresh) return *std::move(found.value);
   } catch (const Error& error) {
     if (terms.when_away == CacheTerms::WhenAway::fail) throw;
     detail::call_back(on_error, error);
@@ -348,7 +347,7 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
 
   const auto make = [&](bool stores) {
     if (!stores) mutex.refuse_if_computing("lock");  // the thread would wait for its own result
-    const auto compute = [&] { return mutex.make(create); };
+    const auto compute = [&] { return mutex.compute(create); };
     const auto leads = [&] { return stores && mutex.owns_lock(); };
     const bool is_apart = terms.max_wait > terms.max_wait.zero();
     // Concurrent callers in this process share one computation, even with different Clients.
@@ -372,7 +371,7 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
     const std::unique_lock guard{static_cast<Lock&>(mutex), std::try_to_lock};
     if (!guard) return old;
     find_now();  // another caller may have just refreshed the value
-    return found.value && !found.is_due ? *std::move(found.value) : make(true);
+    return found.value && !found.needs_refresh ? *std::move(found.value) : make(true);
   } catch (const std::exception& error) {
     detail::call_back(on_error, Error{errc::refresh_failed, error.what()});
   } catch (...) {

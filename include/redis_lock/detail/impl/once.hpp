@@ -31,7 +31,7 @@ REDIS_LOCK_DEFINITION Once::Once(Client client, const std::string& name,
   require(period > period.zero(), "period must be positive");
   check_guard(once_prefix + name, once_prefix, options);
   require(
-      is_beside_value(),
+      shares_slot_with_value(),
       "name: on a cluster it must not contain '}', unless it has a hash tag, and key_prefix must "
       "have none");
 }
@@ -45,7 +45,7 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
   const auto read_value = [&] {
     marker = find(no_expiry, no_expiry, retry_deadline, cancellation).value;
   };
-  if (!begin_by(FunctionRef<void()>{read_value}, cancellation)) return Turn::busy;
+  if (!run_as_part_of_wait(FunctionRef<void()>{read_value}, cancellation)) return Turn::busy;
   if (marker) return Turn::done;
   if (acquire(deadline, retry_deadline, &marker, cancellation)) return Turn::ours;
   return marker ? Turn::done : Turn::busy;

@@ -29,7 +29,7 @@ class ValueLock : public Lock {
   /// The result of find(): the value, if it exists, and whether it is old enough to be refreshed.
   struct Found {
     std::optional<std::string> value{};
-    bool is_due = false;
+    bool needs_refresh = false;
   };
   /// Reads the value. `ttl` is the time to live with which it was stored, from which its age is
   /// derived. The value is due for a refresh if that age has reached `refresh_after`. If Redis is
@@ -38,7 +38,7 @@ class ValueLock : public Lock {
                            const Deadline& retry_deadline, Cancellation* cancellation = nullptr);
   /// Returns whether one script can access both the value and this lock. That is false only if they
   /// are in different slots of a cluster.
-  [[nodiscard]] bool is_beside_value() const;
+  [[nodiscard]] bool shares_slot_with_value() const;
   /// Returns a string that is equal for those callers in this process that may share the value.
   [[nodiscard]] std::string value_identity() const;
 
@@ -60,14 +60,14 @@ class ValueLock : public Lock {
   /// Calls the given function, which reads the value before the lock is acquired. Returns true, or
   /// false if the read failed after `cancellation` was requested. Any other Error is reported as a
   /// failed wait for the lock, and thrown.
-  [[nodiscard]] bool begin_by(const FunctionRef<void()>& read_value,
-                              const Cancellation* cancellation = nullptr);
+  [[nodiscard]] bool run_as_part_of_wait(const FunctionRef<void()>& read_value,
+                                         const Cancellation* cancellation = nullptr);
   /// Throws std::system_error with resource_deadlock_would_occur if this thread is computing the
   /// value. `operation` names the call in the message.
   void refuse_if_computing(const char* operation);
   /// Computes the value: returns the result of `create(*this)`. During that call, any attempt of
   /// this thread to acquire() the same value throws, because it would deadlock.
-  [[nodiscard]] std::string make(const FunctionRef<std::string(Lock&)>& create);
+  [[nodiscard]] std::string compute(const FunctionRef<std::string(Lock&)>& create);
   /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
   /// Callers that wait only for the lock may be queued among them, and each of those also consumes
   /// a signal. After a lost reply, sends the value again, for up to Endpoint::retry_for.
@@ -97,7 +97,7 @@ class Once : public ValueLock {
       invoke_with(std::forward<F>(f), lock);
       return {};
     };
-    (void)make(FunctionRef<std::string(Lock&)>{call});
+    (void)compute(FunctionRef<std::string(Lock&)>{call});
     mark();
     return true;
   }
