@@ -4,7 +4,7 @@
 #include <list>
 
 #include <redis_lock/detail/impl/value_lock.hpp>
-#include <redis_lock/detail/lock/value_queue.hpp>
+#include <redis_lock/detail/lock/shared_value.hpp>
 
 #include "integration.hpp"
 
@@ -279,12 +279,10 @@ TEST_F(CacheWaiters, OfOneProcessShareOneWaitAndItsValue) {
   ASSERT_TRUE(eventually([&] { return proxy.seen("GET") == count; }));
   ASSERT_TRUE(are_waiting(1));
   // The shared value is freed when the last caller leaves the queue, and a slow caller may join
-  // only after that. So the test joins the queue too, with a past deadline so that it does not
-  // block.
-  const redis_lock::detail::ValueQueue member{
-      redis_lock::detail::ValueLock{through_proxy, "cache:" + name}.value_identity(),
-      redis_lock::detail::Time::min()};
-  EXPECT_FALSE(member.is_at_front()) << "it is the queue of the callers";
+  // only after that. So the test keeps the shared value alive.
+  const redis_lock::detail::SharedValue shared{
+      redis_lock::detail::ValueLock{through_proxy, "cache:" + name}.value_identity()};
+  EXPECT_FALSE(shared.queue().gate.try_enter()) << "it is the queue of the callers";
   // After this further round trip, the server has run each GET that the proxy has seen.
   const auto sent_before = redis.info("total_net_output_bytes");
   cache.set(name, made, 60s);
@@ -295,11 +293,11 @@ TEST_F(CacheWaiters, OfOneProcessShareOneWaitAndItsValue) {
 
 TEST_F(CacheWaiters, DoNotShareAValueThatWasRequestedBeforeTheirCall) {
   using redis_lock::detail::Time;
-  redis_lock::detail::ValueQueue queue{name, redis_lock::detail::never};
+  redis_lock::detail::SharedValue::Result read;
   const auto requested_at = Time::clock::now();
-  queue.offer("old", requested_at);
-  EXPECT_NE(queue.value_after(requested_at - 1ms), nullptr);
-  EXPECT_EQ(queue.value_after(requested_at + 1ms), nullptr) << "it may be invalidated already";
+  read.share("old", requested_at);
+  EXPECT_NE(read.value_for(requested_at - 1ms), nullptr);
+  EXPECT_EQ(read.value_for(requested_at + 1ms), nullptr) << "it may be invalidated already";
 }
 
 TEST_F(CacheWaiters, KeepTheirOwnMaxWaitInTheQueueOfTheProcess) {

@@ -21,14 +21,14 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/fork.hpp>
+#include <redis_lock/detail/base/gate.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
-#include <redis_lock/detail/base/single_flight.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
 #include <redis_lock/detail/impl/value_lock.hpp>
 #include <redis_lock/detail/lock/client_state.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
-#include <redis_lock/detail/lock/value_queue.hpp>
+#include <redis_lock/detail/lock/shared_value.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
@@ -160,28 +160,31 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
   refuse_if_computing(deadline.at() == never ? "lock" : "try_lock");
 
   const auto& endpoint = state().backend().client().endpoint();
-  std::optional<ValueQueue> queue;
-  queue.emplace(value_identity(), deadline);
-  if (!queue->is_at_front()) return wait_at_server();  // the deadline has passed: one attempt
-  if (const auto shared = queue->value_after(called)) {
-    queue.reset();  // the next caller need not wait for the copy
-    value = *shared;
+  const SharedValue shared{value_identity()};
+  auto& queue = shared.queue();
+  const auto leave_queue = [&] { queue.gate.leave(); };
+  if (!queue.gate.enter(deadline, nullptr, FunctionRef<void()>{leave_queue}))
+    return wait_at_server();  // the deadline has passed: one attempt
+  if (const auto read = queue.latest_read.value_for(called)) {
+    leave_queue();  // the next caller need not wait for the copy
+    value = *read;
     return false;
   }
 
+  const LeaveGate at_front{&queue.gate};
   const auto check_outage = [&] {
     with_error_context("lock", name(),
-                       [&] { return queue->outage().inherit(called, endpoint.retry_for); });
+                       [&] { return queue.outage.inherit(called, endpoint.retry_for); });
   };
   (void)run_as_part_of_wait(FunctionRef<void()>{check_outage});
   const auto requested_at = Time::clock::now();
   try {
     const bool is_acquired = wait_at_server();
-    queue->outage().clear();
-    if (value) queue->offer(*value, requested_at);
+    queue.outage.clear();
+    if (value) queue.latest_read.share(*value, requested_at);
     return is_acquired;
   } catch (const Error&) {
-    queue->outage().adopt(state().process().outage);
+    queue.outage.adopt(state().process().outage);
     throw;
   }
 }
@@ -351,9 +354,9 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
     const auto leads = [&] { return stores && mutex.owns_lock(); };
     const bool is_apart = terms.max_wait > terms.max_wait.zero();
     // Concurrent callers in this process share one computation, even with different Clients.
-    auto value = detail::process_singleton<detail::SingleFlights>().run(
-        mutex.value_identity(), asked, detail::FunctionRef<bool()>{leads},
-        is_apart ? terms.max_wait : no_expiry, detail::SingleFlights::Compute{compute});
+    auto value = detail::SharedValue{mutex.value_identity()}.compute_or_await(
+        asked, detail::FunctionRef<bool()>{leads}, is_apart ? terms.max_wait : no_expiry,
+        detail::FunctionRef<std::string()>{compute});
     if (!leads()) return value;
     try {
       is_guarded ? mutex.store(value, ttl) : copy.set(key, value, ttl);

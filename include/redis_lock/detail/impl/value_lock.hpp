@@ -52,7 +52,7 @@ class ValueLock : public Lock {
   [[nodiscard]] bool acquire(const Deadline& deadline, const Deadline& retry_deadline,
                              std::optional<std::string>* found,
                              Cancellation* cancellation = nullptr);
-  /// Waits like acquire() for the value or the lock, but in the ValueQueue of this process, so that
+  /// Waits like acquire() for the value or the lock, but in the queue of the SharedValue, so that
   /// the value may come from another caller. `called` is when the caller began to want the value.
   /// Sets `value` if there is one, and returns whether the lock is acquired.
   [[nodiscard]] bool await_value(Time called, const Deadline& deadline,
