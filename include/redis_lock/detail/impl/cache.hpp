@@ -33,6 +33,7 @@
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/detail/protocol/scripts.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/options.hpp>
 
@@ -234,14 +235,9 @@ REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds
   const auto lease = state().current();
   const auto expire =
       ttl == no_expiry ? std::string{} : std::to_string(clamp_duration(ttl).count());
-  state().evaluate("guarded_set",
-                   "if ARGV[2] == '' then redis.call('SET', KEYS[1], ARGV[1]) "
-                   "else redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) end "
-                   "for i = 1, 64 do redis.call('LPUSH', KEYS[2], i) end "
-                   "redis.call('PEXPIRE', KEYS[2], ARGV[3])",
-                   {name(), lease ? lease->keys->signal : name()},
-                   {std::string(value), expire, lease ? lease->signal_expire : "1"},
-                   &idempotent_script);
+  state().evaluate(
+      "guarded_set", store_value_script, {name(), lease ? lease->keys->signal : name()},
+      {std::string(value), expire, lease ? lease->signal_expire : "1"}, &idempotent_script);
 }
 
 }  // namespace detail

@@ -69,8 +69,7 @@ class ValueLock : public Lock {
   /// this thread to acquire() the same value throws, because it would deadlock.
   [[nodiscard]] std::string compute(const FunctionRef<std::string(Lock&)>& create);
   /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
-  /// Callers that wait only for the lock may be queued among them, and each of those also consumes
-  /// a signal. After a lost reply, sends the value again, for up to Endpoint::retry_for.
+  /// After a lost reply, sends the value again, for up to Endpoint::retry_for.
   void store(std::string_view value, std::chrono::milliseconds ttl);
 };
 
