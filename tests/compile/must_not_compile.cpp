@@ -1,6 +1,7 @@
 // For clang -verify: the mistakes are refused in these words, and their right forms are not.
 
 #include <chrono>
+#include <mutex>
 #include <redis_lock/redis_lock.hpp>
 
 using namespace std::chrono_literals;
@@ -31,6 +32,11 @@ void ignore_a_result(redis_lock::Lock& lock, redis_lock::Cache& cache) {
   const redis_lock::Lock& elided = cache.lock("key");
   static_cast<void>(elided);
   cache.lock("key");  // expected-error {{nodiscard}}
+}
+
+void forget_the_name_of_a_guard(redis_lock::Lock& a, redis_lock::Lock& b) {
+  std::scoped_lock{a, b};                   // expected-error {{nodiscard}}
+  std::scoped_lock{std::adopt_lock, a, b};  // expected-error {{nodiscard}}
 }
 
 void use_what_permits_have_not(redis_lock::Semaphore& semaphore) {
