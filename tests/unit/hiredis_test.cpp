@@ -175,6 +175,42 @@ TEST(ReplyLimit, EndsEveryKindOfEndlessReply) {
   }
 }
 
+/// Returns the start of `depth` nested arrays, each of one element.
+std::string nested_arrays(int depth) {
+  std::string bytes;
+  for (int i = 0; i < depth; ++i) bytes += "*1\r\n";
+  return bytes;
+}
+
+// hiredis 0.14 has a limit of its own.
+constexpr int deepest_reply = HIREDIS_MAJOR >= 1 ? size_limit::reply_depth : 7;
+
+TEST_F(Receiving, AcceptsNestedArraysUpToTheLimit) {
+  sockets.peer_sends(nested_arrays(deepest_reply) + ":5\r\n");
+  const auto reply = received();
+  const auto* inner = &reply;
+  for (int i = 0; i < deepest_reply; ++i) inner = &inner->elements.at(0);
+  EXPECT_EQ(inner->integer, 5);
+}
+
+TEST(ReplyLimit, RefusesArraysThatAreNestedTooDeeply) {
+  std::vector<std::string> replies{nested_arrays(deepest_reply + 2) + ":5\r\n",
+                                   nested_arrays(400'000) + ":5\r\n"};
+#ifdef REDIS_REPLY_PUSH
+  replies.push_back(nested_arrays(deepest_reply + 1) + ":5\r\n");
+  replies.push_back(">1\r\n" + nested_arrays(1000));
+#endif
+  for (const auto& bytes : replies) {
+    SocketPair pair;
+    const auto context = over(pair);
+    IncomingReply incoming;
+    ASSERT_EQ(::redisReaderFeed(context->reader, bytes.data(), bytes.size()), REDIS_OK);
+    const auto failure = failure_of_run([&] { return take_reply(*context, incoming); });
+    EXPECT_EQ(failure.code(), errc::protocol_error) << bytes.size();
+    EXPECT_THAT(failure.what(), ::testing::HasSubstr("nested"));
+  }
+}
+
 TEST_F(Receiving, FreesTheBufferAfterALargeReply) {
   const std::string value(1 << 20, 'x');
   auto& reader = *context->reader;

@@ -312,6 +312,8 @@ struct IncomingReply : Reply {
   std::size_t elements_size = 0;
   /// True if a string has made the buffer of hiredis grow beyond its usual size.
   bool has_grown_buffer = false;
+  /// True if parsing has failed because arrays are nested deeper than size_limit::reply_depth.
+  bool is_too_deep = false;
 };
 
 /// The callbacks with which the hiredis parser builds a Reply directly in an IncomingReply. The
@@ -361,9 +363,15 @@ struct ReplyBuilder {
   }
   /// The hiredis callback for the start of an aggregate, whose elements are parsed afterwards.
   /// Stores a RESP3 aggregate that is not an array, such as a map, as Reply::Kind::other. Returns
-  /// the address of the Reply, or null if memory runs out.
+  /// the address of the Reply, or null if memory runs out or the aggregate is nested too deeply.
   template <class Count>  // the type of the count depends on the hiredis version
   static void* array(const redisReadTask* task, Count) noexcept {
+    int depth = 0;
+    for (const auto* level = task; level; level = level->parent) ++depth;
+    if (depth > size_limit::reply_depth) {
+      static_cast<IncomingReply*>(task->privdata)->is_too_deep = true;
+      return nullptr;
+    }
     const bool is_array = task->type == REDIS_REPLY_ARRAY;
     return build(task, is_array ? Reply::Kind::array : Reply::Kind::other);
   }
@@ -454,9 +462,16 @@ constexpr void deliver_last_pushes(redisContext&) noexcept {}
   return std::max<std::uint64_t>(announced, reader.len - reader.pos);
 }
 
+[[nodiscard]] inline Failure reply_too_deep() {
+  return {errc::protocol_error, "the reply is nested deeper than the limit of " +
+                                    std::to_string(size_limit::reply_depth) + " levels"};
+}
+
 /// Throws Failure if an incomplete reply exceeds its limit. Without a limit, a server that never
 /// ends its reply to a BLPOP could fill the memory for as long as the wait lasts.
 inline void check_size(const redisReader& reader, IncomingReply& incoming) {
+  // A push message is not built by the ReplyBuilder, but hiredis also frees it recursively.
+  if (reader.ridx > size_limit::reply_depth) throw reply_too_deep();
   const auto pending = pending_size(reader);
   if (pending > REDIS_READER_MAX_BUF) incoming.has_grown_buffer = true;
   if (pending <= incoming.limit && incoming.elements_size <= incoming.limit - pending) return;
@@ -498,6 +513,7 @@ inline void shrink_buffer(redisReader& reader) {
   reader.privdata = data_before;
   reader.reply = nullptr;
   if (result != REDIS_OK) {
+    if (std::exchange(incoming.is_too_deep, false)) throw reply_too_deep();
     if (context.err == REDIS_ERR_OOM) throw std::bad_alloc{};
     throw failure_of(context, 0);
   }

@@ -28,6 +28,10 @@ inline constexpr std::size_t reply = std::size_t{32} << 20;
 /// guarded script, or a list of keys or holders.
 inline constexpr std::size_t data_reply = std::size_t{1} << 30;
 
+/// Levels of nested arrays in a reply. A Reply is copied and destroyed recursively, so each level
+/// takes space on the stack.
+inline constexpr int reply_depth = 256;
+
 }  // namespace size_limit
 
 /// Throws std::invalid_argument if `text` has more than `limit` bytes. The message calls the text
