@@ -323,6 +323,57 @@ TEST_F(LeaderStop, DestructorMayRunInACallbackAboutTheLoss) {
   EXPECT_TRUE(eventually([&] { return destroyed.load(); }));
 }
 
+TEST_F(LeaderStop, DestructorWaitsForACallbackThatUsesTheLeader) {
+  for (const bool is_by_function : {false, true}) {
+    std::unique_ptr<Leader> owner;
+    std::atomic<Leader*> leader{nullptr};
+    std::atomic<bool> is_in_callback{false}, is_destroying{false}, is_destroyed{false};
+    std::atomic<bool> has_callback_ended{false};
+    const auto destroy = [&] {
+      EXPECT_TRUE(eventually([&] { return is_in_callback.load(); }));
+      is_destroying = true;
+      owner.reset();
+      EXPECT_TRUE(has_callback_ended) << "by the function: " << is_by_function;
+      is_destroyed = true;
+    };
+    auto options = renewed_for(renewable_lease);
+    options.on_lost = [&](std::error_code) {
+      is_in_callback = true;
+      EXPECT_TRUE(eventually([&] { return is_destroying.load(); }));
+      std::this_thread::sleep_for(100ms);  // gives the destructor time to free something
+      leader.load()->request_stop();
+      has_callback_ended = true;
+    };
+    const auto function = [&](std::stop_token end, std::uint64_t) {
+      is_by_function ? destroy() : until_stopped(end);
+    };
+    owner = std::make_unique<Leader>(client, name, function, options);
+    leader = owner.get();
+    EXPECT_TRUE(eventually([&] { return leader.load()->leads(); }));
+    redis.command("DEL", key);
+    if (!is_by_function) destroy();
+    EXPECT_TRUE(eventually([&] { return is_destroyed.load(); }));
+  }
+}
+
+TEST_F(LeaderStop, InOnEventBeginsNoTerm) {
+  std::unique_ptr<Leader> leader;
+  std::promise<void> made;
+  const auto alive = std::make_shared<bool>(true);
+  {
+    Options options;
+    options.on_event = [&, alive, is_made = made.get_future().share()](const Event& event) {
+      is_made.wait();
+      if (event.kind == Event::Kind::acquired) leader.reset();
+    };
+    leader = std::make_unique<Leader>(client, name, leading(), options);
+  }
+  made.set_value();
+  EXPECT_TRUE(eventually([&] { return alive.use_count() == 1; }));
+  EXPECT_THAT(terms.values(), IsEmpty());
+  EXPECT_FALSE(redis.exists(key));
+}
+
 TEST_F(OfLeader, BadArgumentsAreRefused) {
   const auto refusal = [this](const Options& options) {
     return message_of<std::invalid_argument>([&] { Leader{client, name, leading(), options}; });

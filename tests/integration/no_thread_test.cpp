@@ -14,6 +14,7 @@
 
 namespace {
 std::atomic<bool> has_threads{true};
+std::atomic<int> exit_handlers{0};
 /// Unless it is null, pthread_create() on this thread returns only when the flag is true.
 thread_local const std::atomic<bool>* creator_waits_for = nullptr;
 }  // namespace
@@ -27,6 +28,13 @@ extern "C" int pthread_create(pthread_t* thread, const pthread_attr_t* attribute
   if (creator_waits_for)
     (void)redis_lock_test::eventually([] { return creator_waits_for->load(); });
   return result;
+}
+
+/// atexit() calls this function of the C library.
+extern "C" int __cxa_atexit(void (*function)(void*), void* argument, void* library) noexcept {
+  using Add = int (*)(void (*)(void*), void*, void*);
+  ++exit_handlers;
+  return reinterpret_cast<Add>(::dlsym(RTLD_NEXT, "__cxa_atexit"))(function, argument, library);
 }
 
 namespace redis_lock_test {
@@ -198,6 +206,19 @@ TEST_F(WithoutThreads, ALeaderIsNotMade) {
     EXPECT_EQ(error_of(make), errc::no_thread);
   }
   EXPECT_EQ(error_of(make), std::error_code{}) << "later, there is one";
+}
+
+TEST_F(OnRedis, PastLeadersLeaveNoExitHandlers) {
+  const auto lead = [&] {
+    std::atomic<bool> has_led{false};
+    const redis_lock::Leader leader{client, name, [&](auto, auto) { has_led = true; }};
+    EXPECT_TRUE(eventually([&] { return has_led.load(); }));
+  };
+  lead();
+  const int before = exit_handlers;
+  ASSERT_GT(before, 0) << "the handlers are counted";
+  for (int i = 0; i < 3; ++i) lead();
+  EXPECT_EQ(exit_handlers, before);
 }
 
 TEST_F(WithoutThreads, AQuorumLockCannotConnectButRelease) {

@@ -83,16 +83,22 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     thread_ = start_thread([this] { run(); });
   }
 
-  /// Called by ~Leader(). Does nothing unless the caller is the campaign thread. In that case it
-  /// stops the campaign, releases the lock, and keeps this object alive until the thread finishes.
-  /// If the destructor was run by a std::exit() in the application's function, the thread never
-  /// finishes.
-  void hand_over_to_thread() noexcept {
-    if (thread_.get_id() != std::this_thread::get_id()) return;
-    self_ = shared_from_this();
-    request_stop();
-    release();
+  /// Called by ~Leader(). Stops the campaign, and waits for its threads and for the callbacks of
+  /// its lock, all of which may still use the Leader.
+  ///
+  /// On the campaign thread, releases the lock, and keeps this object alive until the thread
+  /// finishes. If the destructor was run by a std::exit() in the application's function, the thread
+  /// never finishes.
+  void close() noexcept {
+    if (thread_.get_id() == std::this_thread::get_id()) {
+      self_ = shared_from_this();
+      request_stop();
+      release();
+    } else {
+      stop_and_join(thread_);
+    }
     stop_and_join(watcher_);
+    lock_.close();
   }
 
   /// Returns whether this instance holds the lock, and the lease is neither lost nor has run out.
@@ -118,9 +124,12 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   }
 
  private:
-  /// The lock of a Leader, with an additional query for the watcher thread.
+  /// The lock of a Leader, with the members that only a Campaign needs.
   struct LeaderLock : Lock {
     using Lock::Lock;
+
+    /// Waits for the running callbacks of the lock, and prevents further ones.
+    void close() noexcept { state().close(); }
 
     /// Returns the full id of the holder, which differs in each term. Returns nothing if the lock
     /// is free, is only reserved, or is held by this instance. Unlike owner(), the call can be
@@ -161,14 +170,19 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   }
 
   /// Returns a reference to the thread-local pointer to the Campaign that runs on the calling
-  /// thread. The pointer is null except on a campaign thread.
+  /// thread. The pointer is null except while that thread is inside run().
   [[nodiscard]] static Campaign*& here() noexcept {
     return detail::ForkSafeThreadLocal<Campaign, Campaign*>::get();
   }
-  /// The exit handler. Releases the lock if exit() was called on a campaign thread during a term.
-  static void release_at_exit() noexcept {
-    if (here()) here()->release();
-  }
+  /// A thread_local variable of the campaign thread, which makes an exit() on that thread release
+  /// the lock. exit() first destroys the thread_local variables of its thread, and then runs its
+  /// handlers in reverse order. A handler that is added here therefore runs before those that tear
+  /// down what the connection needs. A handler added earlier would also stay in memory for ever.
+  struct ReleaseAtExit : detail::Pinned {
+    ~ReleaseAtExit() {
+      if (here()) detail::system::ExitFunctions::add([] { here()->release(); });
+    }
+  };
   /// Unlocks if a term has begun and its lock is not released yet. Only the campaign thread may
   /// call it.
   REDIS_LOCK_NOT_ANALYSED void release() noexcept {
@@ -179,6 +193,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// is off, because clang does not see that lead() releases the lock.
   REDIS_LOCK_NOT_ANALYSED void run() noexcept {
     const detail::ExitState::LibraryThread library_thread;
+    thread_local const ReleaseAtExit release_at_exit;
     here() = this;
     constexpr detail::milliseconds longest_pause{5000};
     const detail::Backoff short_pauses{detail::milliseconds{100}, longest_pause};
@@ -186,7 +201,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     while (!stop_->requested()) {
       auto elected_at = detail::never;
       try {
-        if (lock_.lock(begin_round())) lead(elected_at);
+        // on_event may destroy the Leader inside lock(), which releases the lock.
+        if (lock_.lock(begin_round()) && !self_) lead(elected_at);
       } catch (const Error& error) {
         notify_error(error);
       } catch (const std::exception& error) {
@@ -199,6 +215,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
         pauses = short_pauses;
       stop_->sleep_until(detail::after(now, pauses.next()));
     }
+    here() = nullptr;
     const auto last = std::move(self_);  // nothing of this object is used below
   }
 
@@ -252,10 +269,6 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
       ~Term() { of.release(); }
     } const term{*this};
     const std::stop_callback on_loss{lock_.lost_token(), [this] { end_round(); }};
-    // exit() runs its handlers in reverse order. Register this one only now, so that it runs before
-    // the handlers that tear down what the connection needs.
-    if (!std::exchange(has_exit_handler_, true))
-      detail::system::ExitFunctions::add([] { release_at_exit(); });
     function_(round_.get_token(), lock_.fencing_token());
   }
 
@@ -288,9 +301,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   std::mutex mutex_;
   std::condition_variable changed_;
   std::stop_source round_;  // stops the current round: its wait for the lock and its term
-  // Used only by the campaign thread: whether the lock still has to be released, and whether the
-  // exit handler has been registered.
-  bool has_term_ = false, has_exit_handler_ = false;
+  bool has_term_ = false;   // whether the campaign thread still has to release the lock
   // Keeps this object alive after the campaign thread has destroyed the Leader. Null while the
   // Leader exists.
   std::shared_ptr<Campaign> self_;
@@ -310,7 +321,7 @@ REDIS_LOCK_DEFINITION Leader::Leader(
 }
 
 REDIS_LOCK_DEFINITION Leader::~Leader() {
-  if (campaign_.is_this_process()) campaign_->hand_over_to_thread();
+  if (campaign_.is_this_process()) campaign_->close();
 }
 
 REDIS_LOCK_DEFINITION bool Leader::leads() const noexcept {
