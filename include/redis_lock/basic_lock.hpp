@@ -224,8 +224,10 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
  private:
   friend class detail::AsyncAccess;
   friend class detail::OrderedLock;
+  friend class MultiLock;
   [[nodiscard]] bool acquire_until(const detail::Deadline& deadline);
   [[nodiscard]] bool acquire_for(const detail::LockRequest& request);
+  void refuse_holder(const char* operation) const;
   [[nodiscard]] const Options& validated_options() const noexcept;
   /// Starts the wait of an async_lock(). Defined in detail/impl/async.hpp.
   [[nodiscard]] std::weak_ptr<detail::PendingAcquisition> begin_to_wait(

@@ -48,8 +48,9 @@ class CallbackThreads : public ::testing::Test {
 
 TEST_F(CallbackThreads, AreAsManyAsCallbacksAtWork) {
   constexpr int tasks = 150;
-  for (int i = 0; i < tasks; ++i) {
-    callbacks->post(nullptr, [this] {
+  const std::array<char, tasks> tags{};
+  for (const auto& tag : tags) {
+    callbacks->post(&tag, [this] {
       ++called;
       opened.wait();
     });
@@ -58,12 +59,30 @@ TEST_F(CallbackThreads, AreAsManyAsCallbacksAtWork) {
   promise.set_value();
 }
 
+TEST_F(CallbackThreads, AreLimitedForOneTagWithoutDelayingOthers) {
+  constexpr int tasks = 150, limit = ThreadPool::max_threads_per_tag;
+  for (int i = 0; i < tasks; ++i) {
+    callbacks->post(&locks[0], [this] {
+      ++called;
+      opened.wait();
+    });
+  }
+  EXPECT_TRUE(eventually([&] { return called >= limit; }));
+  std::atomic<bool> has_other_run{false};
+  callbacks->post(&locks[1], [&] { has_other_run = true; });
+  EXPECT_TRUE(eventually([&] { return has_other_run.load(); }));
+  EXPECT_EQ(called, limit);
+  promise.set_value();
+  callbacks->stop();
+  EXPECT_EQ(called, tasks);
+}
+
 TEST_F(CallbackThreads, AreFewForABurstOfShortCallbacks) {
   constexpr int tasks = 2000;
   // The tasks share no mutex. If its holder stalled, every other task would need a new thread.
   std::vector<std::thread::id> ids(tasks);
   for (auto& id : ids) {
-    callbacks->post(nullptr, [this, &id] {
+    callbacks->post(&id, [this, &id] {
       id = std::this_thread::get_id();
       ++called;
     });

@@ -4,9 +4,9 @@
 #include <condition_variable>
 #include <cstddef>
 #include <cstdint>
-#include <deque>
 #include <exception>
 #include <functional>
+#include <list>
 #include <memory>
 #include <mutex>
 #include <new>
@@ -35,7 +35,8 @@ namespace redis_lock::detail {
 /// the task, and the idle worker takes over the loop.
 ///
 /// Each task has a tag, `about`, which is the address of the object that it concerns. The owner of
-/// that object can wait for its tasks with await().
+/// that object can wait for its tasks with await(). If max_threads_per_tag tasks with one tag are
+/// running, further tasks with that tag are held back until one of them ends.
 ///
 /// Thread-safe. Tasks run without the pool's mutex.
 class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinned {
@@ -50,6 +51,8 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     /// hand_over_loop() has returned true.
     virtual void serve() noexcept = 0;
   };
+
+  static constexpr std::size_t max_threads_per_tag = 16;
 
   const CallingThread this_thread{};
 
@@ -243,6 +246,14 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     return false;
   }
 
+  [[nodiscard]] std::size_t count_running(const void* about) const {
+    std::size_t count = 0;
+    for (const auto* each = running_; each; each = each->next) {
+      if (each->about == about) ++count;
+    }
+    return count;
+  }
+
   /// Runs `task` on the calling thread with `guard` unlocked, and lists it in running_ meanwhile.
   void run(std::unique_lock<std::mutex>& guard, const void* about,
            const FunctionRef<void()>& task) noexcept {
@@ -259,8 +270,11 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     settled_.notify_all();
   }
   /// Removes the first queued task, which must exist. Runs and destroys that task on the calling
-  /// thread, with `guard` unlocked meanwhile.
+  /// thread, with `guard` unlocked meanwhile. If the task's tag has too many threads, holds the
+  /// task back instead.
   void run_next(std::unique_lock<std::mutex>& guard) noexcept {
+    if (count_running(tasks_.front().about) >= max_threads_per_tag)
+      return held_back_.splice(held_back_.end(), tasks_, tasks_.begin());
     auto entry = std::move(tasks_.front());
     tasks_.pop_front();
     const auto run_and_destroy = [&entry] {
@@ -268,6 +282,9 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
       entry.task = nullptr;  // may destroy the last owner of the pool
     };
     run(guard, entry.about, FunctionRef<void()>{run_and_destroy});
+    const auto next = std::find_if(held_back_.begin(), held_back_.end(),
+                                   [&](const Entry& each) { return each.about == entry.about; });
+    if (next != held_back_.end()) tasks_.splice(tasks_.begin(), held_back_, next);
   }
 
   /// The main function of every thread. Runs the loop if the loop needs a thread, and queued tasks
@@ -341,8 +358,9 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   std::shared_ptr<LoopBody> server_;
   std::uint64_t served_by_ = 0;  // the number of the thread that runs the loop, or 0
   bool is_unserved_ = false;     // true while the loop waits for an idle thread to take it
-  std::deque<Entry> tasks_;
-  std::size_t idle_ = 0;  // threads that wait for work or have just been started
+  std::list<Entry> tasks_;
+  std::list<Entry> held_back_;  // tasks that wait for the end of a task with the same tag
+  std::size_t idle_ = 0;        // threads that wait for work or have just been started
   Running* running_ = nullptr;
   bool keeps_thread_ = false, stopping_ = false;
 

@@ -41,7 +41,13 @@ REDIS_LOCK_DEFINITION MultiLock::MultiLock(Client client, std::vector<std::strin
   }
 }
 
-REDIS_LOCK_DEFINITION MultiLock::~MultiLock() { destroy(size_); }
+REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
+  // A callback of one lock may wait for any of the others, or use them. So all waits end before the
+  // first callback is awaited, and all callbacks end before the first lock is destroyed.
+  for (auto& each : *this) each.state().end_waits();
+  for (auto i = size_; i > 0; --i) locks_[i - 1].state().close();
+  destroy(size_);
+}
 
 REDIS_LOCK_DEFINITION void MultiLock::destroy(std::size_t count) noexcept {
   while (count > 0) locks_[--count].~Lock();
@@ -53,7 +59,11 @@ REDIS_LOCK_DEFINITION void MultiLock::destroy(std::size_t count) noexcept {
 REDIS_LOCK_DEFINITION bool MultiLock::acquire(const detail::LockRequest& request) {
   std::vector<detail::OrderedLock> ordered;
   ordered.reserve(size_);
-  for (auto& each : *this) ordered.emplace_back(each);
+  for (auto& each : *this) {
+    ordered.emplace_back(each);
+    // Not in the constructor, because a forked child gets new dispatchers.
+    each.state().process().dispatcher->share_thread_limit(this);
+  }
   return detail::lock_in_order(ordered.data(), ordered.size(), request);
 }
 

@@ -181,6 +181,10 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// Returns the name of the lock whose events this object delivers.
   [[nodiscard]] const std::string& name() const noexcept { return name_; }
 
+  /// Makes all dispatchers with the same `owner` share ThreadPool::max_threads_per_tag threads.
+  /// Otherwise a MultiLock that loses all its locks would start a thread for each.
+  void share_thread_limit(const void* owner) noexcept { task_tag_ = owner; }
+
   /// Calls on_event on this thread. If another callback of this lock object is running or queued,
   /// or an earlier event is still missing, queues the event for a callback thread instead.
   void notify(const Event& event) noexcept {
@@ -424,7 +428,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     if (!has_next() || std::exchange(is_posted_, true)) return;
     guard.unlock();
     if (!callbacks_) return advance();
-    callbacks_->post(this, [self = weak_from_this().lock()] { self->advance(); });
+    callbacks_->post(task_tag_, [self = weak_from_this().lock()] { self->advance(); });
   }
   /// Delivers queued notifications until none is ready. Locks mutex_ itself.
   void advance() noexcept {
@@ -438,6 +442,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   const bool defers_errors_;  // Options::deferred_unlock
   const CallingThread this_thread_{};
   const std::shared_ptr<ThreadPool> callbacks_;
+  /// The tag under which deliveries are posted to the ThreadPool.
+  std::atomic<const void*> task_tag_{this};
   /// Whether stop_token_of() has posted a task. Its address identifies these tasks.
   std::atomic<bool> has_stopped_token_{false};
   mutable std::mutex mutex_;                // guards all below
