@@ -105,5 +105,41 @@ TEST_F(SuspendedLock, FindsTheServerWhenItWakesBetweenConnections) {
   expect_owned(lock);
 }
 
+/// The jumps of the clock let these tests pass the wait limit of several locks without waiting for it.
+class WaitLimit : public OnOwnServer {
+ protected:
+  /// Calls `acquire` on a MultiLock whose second lock is busy for 12 s. Returns the statistics from
+  /// before the busy lock is released.
+  template <class Acquire>
+  redis_lock::Stats stats_after_long_wait(const Acquire& acquire) {
+    const Client own{server.uri("command_timeout=1m")};
+    redis_lock::MultiLock locks{own, {"a", "b"}, renewed_for(1h)};
+    Lock rival{server.uri(), "b", leased_for(1h)};
+    rival.lock();
+    auto both = std::async(std::launch::async, [&] { return acquire(locks); });
+    const auto is_waiting = [&] { return redis.info("blocked_clients") == 1; };
+    EXPECT_TRUE(eventually(is_waiting));
+    for (int second = 0; second < 12; ++second) {
+      suspend_for(1s);
+      redis.command("LPUSH", "lock-signal:b", 1);  // makes the waiter read the clock
+      EXPECT_TRUE(eventually([&] { return !redis.exists("lock-signal:b") && is_waiting(); }));
+    }
+    const auto stats = own.stats();
+    rival.unlock();
+    EXPECT_TRUE(both.get());
+    return stats;
+  }
+};
+
+TEST_F(WaitLimit, MakesACallWithoutDeadlineStartAgainAfterFiveSecondsOrMore) {
+  const auto stats = stats_after_long_wait([](auto& locks) { return locks.lock(), true; });
+  EXPECT_EQ(stats.released, 1U);
+  EXPECT_GE(stats.longest_hold, 5s);
+}
+
+TEST_F(WaitLimit, DoesNotApplyToACallWithADeadline) {
+  EXPECT_EQ(stats_after_long_wait([](auto& locks) { return locks.try_lock_for(1h); }).released, 0U);
+}
+
 }  // namespace
 }  // namespace redis_lock_test

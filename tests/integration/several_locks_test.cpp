@@ -13,6 +13,10 @@ namespace {
 using redis_lock::FakeLock;
 using redis_lock::MultiLock;
 
+/// Options with which a caller that holds the lock waits only 300 ms for the next one, instead of 5
+/// to 10 s.
+Options impatient() { return with(&Options::max_hold, 3s); }
+
 /// Three names in ascending order.
 class SeveralLocks : public OnRedis {
  protected:
@@ -86,7 +90,7 @@ TEST_F(SeveralLocks, DoNotDeadlockWithCodeThatKeepsAnotherOrder) {
   std::atomic<bool> is_done{false};
   std::atomic<int> turns{0};
   in_threads(3, [&](int i) {
-    FakeLock first{client, a}, second{client, b};
+    FakeLock first{client, a, i == 0 ? impatient() : Options{}}, second{client, b};
     if (i == 0) {
       EXPECT_TRUE(eventually([&] { return turns > 4; }));
       const std::scoped_lock both{first, second};
@@ -99,6 +103,32 @@ TEST_F(SeveralLocks, DoNotDeadlockWithCodeThatKeepsAnotherOrder) {
     }
   });
   EXPECT_TRUE(is_done);
+}
+
+TEST_F(SeveralLocks, OnlyTryAnEarlierLockAfterTheirFirstRestart) {
+  SyncLog<std::chrono::nanoseconds> missed_first;
+  auto options = impatient();
+  options.on_wait_ended = [&](const auto& wait) { missed_first.add(wait.duration); };
+  Lock first{client, a, options}, second{client, b};
+  Lock rival_of_first{test_uri(), a}, rival_of_second{test_uri(), b};
+  rival_of_second.lock();
+  auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{first, second}; });
+  EXPECT_TRUE(eventually([&] { return client.stats().released == 1; }));
+  rival_of_first.lock();
+  rival_of_second.unlock();
+  EXPECT_TRUE(eventually([&] { return client.stats().released == 2; }));
+  rival_of_first.unlock();
+  both.get();
+  EXPECT_THAT(missed_first.values(), AllOf(::testing::Not(IsEmpty()), ::testing::Each(Le(4s))));
+}
+
+TEST(WaitLimitAgainstOrder, IsZeroAfterOneRestartAndThenGrows) {
+  using redis_lock::detail::first_wait_limit;
+  using redis_lock::detail::wait_limit_against_order;
+  EXPECT_EQ(wait_limit_against_order(first_wait_limit), 0ms);
+  EXPECT_EQ(wait_limit_against_order(2 * first_wait_limit), 0ms);
+  EXPECT_THAT(wait_limit_against_order(4 * first_wait_limit), AllOf(::testing::Gt(0ms), Le(1s)));
+  EXPECT_GT(wait_limit_against_order(1h), 1min);
 }
 
 TEST_F(SeveralLocks, MayBeTwoPermitsOfOneSemaphore) {
@@ -142,17 +172,30 @@ TEST_F(SeveralLocks, ReportAThreadThatWouldWaitForItself) {
   EXPECT_EQ(error_with(first, first), std::errc::resource_deadlock_would_occur);
   second.lock();
   EXPECT_EQ(error_with(first, second), std::errc::resource_deadlock_would_occur);
-  EXPECT_FALSE(first.locked());
+  EXPECT_EQ(client.stats().acquired, 1U) << "it is reported before any wait";
   EXPECT_TRUE(second.owns_lock());
+
+  second.lose();
+  EXPECT_EQ(error_with(first, second), std::error_code{}) << "a lost lock may be acquired again";
+}
+
+TEST_F(SeveralLocks, ReportAReaderThatWouldWaitToWrite) {
+  SharedLock first{client, a}, second{client, b};
+  const std::shared_lock reading{second};
+  EXPECT_EQ(error_of([&] {
+              const std::scoped_lock both{first, second};
+            }),
+            std::errc::resource_deadlock_would_occur);
+  EXPECT_EQ(client.stats().acquired, 1U) << "it is reported before any wait";
 }
 
 TEST_F(SeveralLocks, RetryAnOutageForLongerThanTheyWaitForAHolder) {
   const RedisServer server;
   Proxy proxy{server.endpoint()};
   proxy.refuse_connections();
-  Lock first{client, a}, second{proxy.uri("retry_for=1m&command_timeout=5s"), b};
+  Lock first{client, a, impatient()}, second{proxy.uri("retry_for=1m&command_timeout=5s"), b};
   auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{first, second}; });
-  EXPECT_EQ(both.wait_for(1300ms), std::future_status::timeout);
+  EXPECT_EQ(both.wait_for(600ms), std::future_status::timeout);
   proxy.refuse_connections(false);
   EXPECT_NO_THROW(both.get());
 }
@@ -262,6 +305,66 @@ TEST_F(AMultiLock, ReportsTheLossOfAnyLock) {
   EXPECT_EQ(error_of([&] { locks.throw_if_lost(); }), errc::lease_lost);
   locks.unlock();
   EXPECT_FALSE(is_any_held());
+}
+
+TEST_F(AMultiLock, KeepsAllItsLocksUsableWhileItsDestructorWaitsForACallback) {
+  std::unique_ptr<MultiLock> owner;
+  MultiLock* locks = nullptr;
+  std::atomic<bool> is_in_callback{false};
+  std::string names;
+  auto options = renewed_for(renewable_lease);
+  options.on_lost = [&](std::error_code) {
+    is_in_callback = true;
+    Redis own{test_uri()};
+    EXPECT_TRUE(eventually([&] { return !own.exists("lock:" + b); })) << "the destructor runs";
+    for (const auto& each : *locks) names += each.name();
+  };
+  owner = std::make_unique<MultiLock>(client, std::vector{a, b, c}, options);
+  locks = owner.get();
+  locks->lock();
+  redis.command("DEL", "lock:" + a);
+  EXPECT_TRUE(eventually([&] { return is_in_callback.load(); }));
+  owner.reset();
+  EXPECT_EQ(names, a + b + c);
+}
+
+TEST_F(AMultiLock, CancelsTheWaitOfACallbackWhenItIsDestroyed) {
+  std::atomic<bool> is_in_callback{false};
+  std::error_code error;
+  {
+    MultiLock* self = nullptr;
+    auto options = renewed_for(renewable_lease);
+    options.on_lost = [&](std::error_code) {
+      is_in_callback = true;
+      error = error_of([&] { self->lock(); });  // waits for `a`, which the test's thread holds
+    };
+    MultiLock locks{client, {a, b}, options};
+    self = &locks;
+    locks.lock();
+    redis.command("DEL", "lock:" + b);
+    EXPECT_TRUE(eventually([&] { return is_in_callback.load(); }));
+  }
+  EXPECT_EQ(error, std::errc::operation_canceled);
+}
+
+TEST_F(AMultiLock, ReportsTheLossOfManyLocksOnFewThreads) {
+  constexpr std::size_t count = 60;
+  std::vector<std::string> names;
+  while (names.size() < count) names.push_back(name + std::to_string(names.size()));
+  std::promise<void> all_are_lost;
+  SyncLog<std::thread::id> threads;
+  auto options = renewed_for(renewable_lease);
+  options.on_lost = [&, lost = all_are_lost.get_future().share()](std::error_code) {
+    threads.add(std::this_thread::get_id());
+    lost.wait();
+  };
+  MultiLock locks{client, names, options};
+  locks.lock();
+  for (const auto& each : names) redis.command("DEL", "lock:" + each);
+  EXPECT_TRUE(eventually([&] { return client.stats().lost == count; }));
+  EXPECT_FALSE(eventually([&] { return threads.size() > 16; }, 100ms));
+  all_are_lost.set_value();
+  EXPECT_TRUE(eventually([&] { return threads.size() == count; }));
 }
 
 TEST_F(AMultiLock, ExcludesListsThatOverlap) {

@@ -3,6 +3,7 @@
 // Declares how several locks are acquired together, for std::scoped_lock and MultiLock.
 // lock_in_order.hpp has the definitions.
 
+#include <algorithm>
 #include <cstddef>
 #include <string>
 
@@ -27,6 +28,22 @@ struct LockRequest {
   Cancellation* cancellation;      // null if the call cannot be cancelled
 };
 
+/// How long the first round of lock_in_order() waits for a lock while it holds another. Backoff
+/// shortens this wait limit by up to a half, and doubles it for further rounds.
+inline constexpr milliseconds first_wait_limit{10'000};
+
+/// Returns how long a round with this `wait_limit` may wait for a lock while it holds a later one.
+///
+/// Such a wait deadlocks with any caller that follows the lock order, and after a long hold, many
+/// callers have restarted out of order. So the result is zero after the first restart, which makes
+/// the round only try the earlier locks. Further restarts permit a wait, or else a busy lock would
+/// never be acquired. That wait is far shorter than the wait limit of the callers that it blocks.
+[[nodiscard]] constexpr milliseconds wait_limit_against_order(milliseconds wait_limit) noexcept {
+  constexpr auto second_wait_limit = 2 * first_wait_limit;
+  constexpr int shortening_factor = 32;
+  return std::max(wait_limit - second_wait_limit, milliseconds::zero()) / shortening_factor;
+}
+
 /// The order of locks that have equal names but different classes. Processes of different versions
 /// must agree on it.
 enum class ClassRank { none, lock, fake_lock, quorum_lock, shared_lock, read_lock, semaphore };
@@ -44,7 +61,8 @@ class OrderedLock {
         class_rank_(class_rank),
         acquire_(&acquire_as<Backend>),
         unlock_(&unlock_as<Backend>),
-        throw_if_lost_(&throw_if_lost_as<Backend>) {}
+        throw_if_lost_(&throw_if_lost_as<Backend>),
+        refuse_holder_(&refuse_holder_as<Backend>) {}
 
   /// Returns the name of the lock, which is the first sort key.
   [[nodiscard]] const std::string& name() const noexcept { return *name_; }
@@ -70,27 +88,28 @@ class OrderedLock {
   void unlock() const noexcept { unlock_(lock_); }
   /// Throws Error if the lock is not held, or if it is lost. Does no I/O.
   void throw_if_lost() const { throw_if_lost_(lock_); }
+  /// Throws resource_deadlock_would_occur if the calling thread holds the lock object, and so would
+  /// wait for itself. `operation` names the call in the error message.
+  void refuse_holder(const char* operation) const { refuse_holder_(lock_, operation); }
 
  private:
-  /// Casts `lock` back to the BasicLock<Backend> that it points to, and acquires it. Returns true
-  /// if the lock is acquired, and false at the request's deadline or cancellation. Like unlock_as()
-  /// and throw_if_lost_as(), this function is stored as a function pointer, so that OrderedLock
-  /// need not depend on the Backend.
+  // Each of these functions casts `lock` back to its class. They are stored as function pointers,
+  // so that OrderedLock does not depend on the Backend.
   template <class Backend>
   static bool acquire_as(void* lock, const LockRequest& request) {
     return static_cast<BasicLock<Backend>*>(lock)->acquire_for(request);
   }
-  /// Casts `lock` back to the BasicLock<Backend> that it points to, and calls its unlock(). That
-  /// function reports a failed release or a lost lock to the callbacks, and does not throw.
   template <class Backend>
   REDIS_LOCK_NOT_ANALYSED static void unlock_as(void* lock) noexcept {
     static_cast<BasicLock<Backend>*>(lock)->unlock();
   }
-  /// Casts `lock` back to the BasicLock<Backend> that it points to. Throws Error if that lock is
-  /// not held, or if it is lost.
   template <class Backend>
   static void throw_if_lost_as(void* lock) {
     static_cast<BasicLock<Backend>*>(lock)->throw_if_lost();
+  }
+  template <class Backend>
+  static void refuse_holder_as(void* lock, const char* operation) {
+    static_cast<BasicLock<Backend>*>(lock)->refuse_holder(operation);
   }
 
   void* lock_;
@@ -100,6 +119,7 @@ class OrderedLock {
   bool (*acquire_)(void*, const LockRequest&);
   void (*unlock_)(void*) noexcept;
   void (*throw_if_lost_)(void*);
+  void (*refuse_holder_)(void*, const char*);
 };
 
 /// Sorts `count` locks into the lock order, which is the same in all processes: by name, then by
