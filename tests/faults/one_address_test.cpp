@@ -107,6 +107,26 @@ TEST_F(OneAddress, OneTimeoutRetiresTheIdleConnections) {
   EXPECT_TRUE(lock.try_lock_for(10ms));
 }
 
+TEST_F(OneAddress, ProbesAtTheNewPrimaryVouchForNoWaitAtTheOldOne) {
+  old.say("SET lock:job somebody PX 600000");
+  next.say("SET lock:job somebody PX 600000");
+  const Client client{address.uri("command_timeout=10s")};
+  Lock held{client, "held", leased_for(60s)}, lock{client, "job"};
+  held.lock();
+  next.command("SET", "lock:held", held.id(), "PX", 60'000);
+  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(60s); });
+  EXPECT_TRUE(eventually([&] { return old.info("blocked_clients") == 1; }));
+
+  address.lead_to(next_server.endpoint());
+  old.say("CONFIG SET min-replicas-to-write 1");
+  held.extend();  // gets NOREPLICAS on the reserved connection, which is then replaced
+  EXPECT_TRUE(eventually([&] { return next.info("blocked_clients") == 1; }, 5s));
+  (void)Lock{next_server.uri(), "job"}.reset();
+  old_server.pause();
+  EXPECT_TRUE(waiter.get());
+  old_server.resume();
+}
+
 TEST_F(OneAddress, AWaiterLeavesAPrimaryThatHangs) {
   old.say("SET lock:job somebody PX 600000");
   next.say("SET lock:job somebody PX 600000");

@@ -129,6 +129,58 @@ TEST_F(ReservedConnection, MakesTheDocumentedFormulaTrue) {
   EXPECT_THAT(order.values(), ElementsAre(0, 1, 2));
 }
 
+/// A load balancer at its limit accepts new connections, and lets them wait.
+TEST_F(ReservedConnection, OutlivesANewConnectionThatStaysSilent) {
+  const FakeServer silent{FakeServer::silence()};
+  Proxy balancer{server.endpoint()};
+  const Client client{balancer.uri("command_timeout=1s&retry_for=0")};
+  Lock held{client, "held", leased_for(60s)}, other{client, "other"};
+  held.lock();
+  balancer.lead_to(silent.endpoint());
+  EXPECT_EQ(error_of([&] { return other.locked(); }), errc::timed_out);
+  EXPECT_NO_THROW(held.extend());
+}
+
+/// TRYAGAIN is the reply to a script whose keys a slot migration has split between two servers.
+TEST_F(ReservedConnection, OutlivesARefusalThatConcernsOneKey) {
+  const FakeServer migrating{FakeServer::each_command([](const Command& command) {
+    if (command[0] == "SET") return "+OK\r\n";
+    if (command[0] == "PTTL") return ":60000\r\n";
+    const bool is_moving = std::count(command.begin(), command.end(), "lock:moving") > 0;
+    return is_moving ? "-TRYAGAIN Multiple keys request during rehashing of slot\r\n" : ":0\r\n";
+  })};
+  Proxy balancer{migrating.endpoint()};
+  const Client client{balancer.uri("retry_for=0")};
+  Lock moving{client, "moving", leased_for(60s)}, other{client, "other"};
+  moving.lock();
+  balancer.refuse_connections();
+  EXPECT_THROW((void)other.locked(), Error) << "the only connection is now reserved";
+  EXPECT_THROW(moving.extend(), Error);
+  EXPECT_EQ(balancer.open(), 1U);
+  const int seen = balancer.seen();
+  EXPECT_THROW(moving.extend(), Error);
+  EXPECT_GT(balancer.seen(), seen) << "the reserved connection is still in use";
+}
+
+/// The stall is far shorter than command_timeout. It cuts off a short call, and a renewal.
+TEST_F(ReservedConnection, OutlivesTimeoutsThatDeadlinesBringForward) {
+  const Client client{server.uri("command_timeout=60s")};
+  Lock lock{client, "busy"}, other{client, "other"}, held{client, "held", renewed_for(900ms)};
+  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(100s); });
+  EXPECT_TRUE(are_blocked(1));
+  const auto blocked = redis.clients_with(" flags=b");
+  held.lock();
+  server.pause();
+  EXPECT_EQ(error_of([&] { return other.try_lock_for(10ms); }), errc::timed_out);
+  EXPECT_TRUE(eventually([&] { return client.stats().renewals_failed > 0; }));
+  server.resume();
+  EXPECT_TRUE(other.try_lock_for(soon));
+  other.unlock();
+  EXPECT_EQ(redis.clients_with(" flags=b"), blocked) << "the waiter has not reconnected";
+  (void)Lock{server.uri(), "busy"}.reset();
+  EXPECT_TRUE(waiter.get());
+}
+
 TEST_F(ReservedConnection, IsOpenedWhenAWaitBegins) {
   Lock lock{server.uri(), "busy"};
   auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(60s); });

@@ -304,11 +304,11 @@ class WaitMonitor final : public Loop::Job {
     void give_up() noexcept { operation_.give_up(); }
 
     /// Stores the replies for advance(), and returns the step `done`. Throws Failure if any reply
-    /// is a transient error, so that the probes can be retried.
+    /// is an error that a failover may explain, so that the probes are retried on a new connection.
     [[nodiscard]] Step on_replies(Connection&, const Replies& replies) override {
       replies_ = replies;
       for (const auto& reply : replies) {
-        if (is_transient_error(reply)) throw failure_of(reply);  // there may have been a failover
+        if (is_transient_error(reply) && !is_split_keys_error(reply)) throw failure_of(reply);
       }
       return {Step::Action::done};
     }

@@ -145,8 +145,8 @@ class AsyncOperation : Pinned {
   void start(Time now) {
     if (!connection_ && takes_idle_) {
       if (uses_reserved) connection_ = runner_.take_reserved(limits_.slot);
-      if (!connection_) connection_ = runner_.take_idle(limits_.slot);
       if (!connection_ && uses_reserved && queue(now)) return;
+      if (!connection_) connection_ = runner_.take_idle(limits_.slot);
     }
     if (connection_) return begin(now);
     const auto by = std::min(attempts_.begin_to_connect(), until_);
@@ -321,13 +321,13 @@ class AsyncOperation : Pinned {
     if (!lease_end) runner_.return_to_pool(take_connection());
   }
 
-  /// Handles a failed attempt. If RetryPolicy allows a retry, closes the connection and sets the
+  /// Handles a failed attempt. If RetryPolicy allows a retry, gives up the connection and sets the
   /// time of the next attempt. Otherwise finishes the operation with a failure(), and keeps the
   /// connection for abandon().
   void fail(const Failure& failure) {
     loop_.forget_sockets_of(job_);
     pending_connection_.reset();
-    if (connection_) runner_.note_failure(*connection_, failure, limits_);
+    if (connection_) runner_.note_failure(*connection_, failure);
     failure_ = attempts_.failed(failure, connection_.get());
     if (failure_) {
       state_ = State::over;
@@ -335,7 +335,7 @@ class AsyncOperation : Pinned {
     }
     // If no connection could be opened, another thread may have returned one to the pool.
     takes_idle_ = !connection_ || is_connection_limit(failure);
-    runner_.close(take_connection());
+    runner_.return_to_pool(take_connection());
     ask_connection_.reset();
     resend_.reset();
     due_ = attempts_.next_at();

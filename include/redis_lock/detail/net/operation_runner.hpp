@@ -330,11 +330,11 @@ class OperationRunner final : private ConnectionUser {
           return_to_pool(std::exchange(connection, nullptr));
           return result;
         } catch (const Failure& failure) {
-          if (connection) note_failure(*connection, failure, limits);
+          if (connection) note_failure(*connection, failure);
           if (const auto last = attempts.failed(failure, connection.get())) throw Failure{*last};
           takes_idle = !connection || is_connection_limit(failure);
         }
-        close(std::exchange(connection, nullptr));
+        return_to_pool(std::exchange(connection, nullptr));
         ExitState::wait_for_possible_exit(limits.cancellation);
         sleep_until(attempts.next_at(), limits.cancellation);
         // If no connection could be opened, another thread may have returned one to the pool.
@@ -389,34 +389,32 @@ class OperationRunner final : private ConnectionUser {
       pending_releases_.add(std::move(unanswered), after(Time::clock::now(), endpoint_.retry_for));
   }
 
-  /// Closes the idle connections that probably have the same fault as `failed`, because each would
-  /// cost an operation the same failure. The caller still has to close `failed` itself.
-  ///
-  /// If the server has replied that it is a replica, closes all idle connections to it. After a
-  /// timeout, closes those that have not been used since the server stopped replying. Closes none
-  /// after other failures, or if the operation was cancelled.
-  void note_failure(Connection& failed, const Failure& failure, const OperationLimits& limits) {
-    if (limits.cancellation && limits.cancellation->requested()) return;
-    // A refusal shows that the server still replies, so it can end the BLPOPs itself. Drop the
-    // reservation now, or closing this connection would make all waiters reconnect.
-    const bool is_refused = failure.code() == errc::server_error && failure.is_transient();
-    if (is_refused && failed.is_reserved()) reservations_.forget(failed);
-    if (is_refused && is_connection_limit(failure)) failed.retire();  // the server has closed it
-    if (is_refused && is_from_replica(failure)) {
-      failed.retire();
-      for (auto& idle : take_siblings(failed, never)) {
-        reservations_.forget(*idle.connection);
-        close(std::move(idle.connection));
-      }
-    } else if (failure.code() == errc::timed_out && failed.has_pending_replies()) {
-      retire_siblings(failed);
-    }
+  /// Judges `failed`, on which an attempt has ended with `failure`, and closes the idle connections
+  /// that probably have the same fault. The caller keeps `failed`, and passes it to
+  /// return_to_pool() later, which closes it unless it is reserved and still sound.
+  void note_failure(Connection& failed, const Failure& failure) {
+    if (!failure.is_transient() || failed.cancelled()) return;
+    const bool is_timeout = failure.code() == errc::timed_out;
+    const bool is_early =
+        is_timeout && (failed.is_deadline_timeout(failure) || !is_overdue(failed));
+    if (is_from_replica(failure)) close_siblings(failed, never, true);
+    if (is_timeout && failed.has_pending_replies() && failed.has_replied())
+      close_siblings(failed, failed.silent_since(), !is_early);
+
+    // The server never accepted this connection, so no wait has depended on it.
+    if (is_connection_limit(failure)) reservations_.forget(failed);
+    const bool is_sound = is_timeout ? is_early : failed.usable() && !needs_other_server(failure);
+    if (failed.is_reserved() ? !is_sound : failed.usable()) failed.retire();
   }
-  /// Closes the idle connections to the server of `failed` that have not been used since that
-  /// server stopped replying.
-  void retire_siblings(const Connection& failed) {
-    for (auto& idle : take_siblings(failed, failed.silent_since()))
-      close(std::move(idle.connection));
+  /// Closes the idle connections to the server of `failed` that were last used at `time` or
+  /// earlier. Spares the reserved connection unless `includes_reserved` is true.
+  void close_siblings(const Connection& failed, Time time, bool includes_reserved) {
+    const bool spares_reserved = !includes_reserved && reservations_.are_needed();
+    const auto is_sibling = [&](const Pool::Idle& idle) {
+      return idle.since <= time && idle.connection->server() == failed.server() &&
+             !(spares_reserved && idle.connection->is_reserved());
+    };
+    for (auto& idle : pool_.take_all(is_sibling)) close(std::move(idle.connection));
   }
 
   /// Returns the Reservations, which record the connection that is kept aside on each server for
@@ -449,9 +447,14 @@ class OperationRunner final : private ConnectionUser {
   /// probes and releases. Returns null if there is none, if it is in use, or if the server has
   /// closed it. Does not block.
   [[nodiscard]] std::unique_ptr<Connection> take_reserved(Slot slot) {
-    auto connection = take_reserved(topology_->presumed_server_of(slot)).connection;
-    if (connection) lend_reserved(*connection);
-    return connection;
+    auto idle = take_reserved(topology_->presumed_server_of(slot));
+    if (!idle.connection) return nullptr;
+    if (!idle.connection->usable()) {  // the replies to an attempt that timed out early are pending
+      pool_.keep(std::move(idle));
+      return nullptr;
+    }
+    lend_reserved(*idle.connection);
+    return std::move(idle.connection);
   }
   /// Returns and clears the list of slots whose servers need a reserved connection. A slot is added
   /// whenever a long wait finds no idle connection to reserve. The I/O loop opens connections to
@@ -467,27 +470,25 @@ class OperationRunner final : private ConnectionUser {
   /// Takes the most recently used idle connection to `server`, or returns null if there is none.
   /// Skips the reserved connection while it is needed, and closes connections that the server has
   /// closed. Return the connection with return_to_pool(). Does not block.
-  ///
-  /// A connection that was used recently is trusted to be open, unless `must_check` is true.
-  [[nodiscard]] std::unique_ptr<Connection> lend(const Address& server, bool must_check = false) {
+  [[nodiscard]] std::unique_ptr<Connection> lend(const Address& server) {
     const bool is_any = !topology_->can_fail_over();
     const auto fits = [&](const Connection& one) {
       if (one.is_reserved() && reservations_.are_needed()) return false;
       return is_any || one.server() == server;
     };
     for (;;) {
-      auto idle = pool_.take(fits);
-      auto& connection = idle.connection;
+      auto connection = pool_.take(fits).connection;
       if (!connection) return nullptr;
       reservations_.forget(*connection);
       // A check costs a system call. Trust a connection that was used within the last second,
       // unless another connection has failed since.
-      const bool is_good = !must_check &&
-                           idle.since > latest_failure_.load(std::memory_order_relaxed) &&
-                           Time::clock::now() - idle.since < milliseconds{1000};
-      if (is_good || !connection->stale() ||
-          (connection->has_pending_replies() && is_open(*connection)))
-        return std::move(connection);
+      const auto used_at = connection->last_request_at();
+      const bool is_trusted = used_at > latest_failure_.load(std::memory_order_relaxed) &&
+                              Time::clock::now() - used_at < milliseconds{1000};
+      if (connection->is_reusable() &&
+          (is_trusted || !connection->stale() ||
+           (connection->has_pending_replies() && is_open(*connection))))
+        return connection;
       close(std::move(connection));
     }
   }
@@ -495,16 +496,18 @@ class OperationRunner final : private ConnectionUser {
   /// connection is kept aside until the server closes it. `connection` may be null. Never throws,
   /// because the result of the operation on the connection must reach the caller.
   void return_to_pool(std::unique_ptr<Connection> connection) noexcept try {
-    const bool is_reserved = connection && connection->is_reserved() && connection->usable();
-    if (connection && !is_reserved) reservations_.lose(*connection);
-    if (connection && connection->is_half_closed() && connection->is_in_sync())
+    if (!connection) return;
+    queue_unanswered(connection->take_refused());
+    const bool is_reserved = connection->is_reserved() && is_sound(*connection);
+    if (!is_reserved) reservations_.lose(*connection);
+    if (connection->is_half_closed() && connection->is_in_sync())
       return closing_.keep({std::move(connection), Time::clock::now()});
-    // NOLINTNEXTLINE(bugprone-use-after-move): not if it returns
-    if (!connection || !connection->usable()) return close(std::move(connection));
+    if (!is_sound(*connection)) return close(std::move(connection));
     connection->begin_operation();
     connection->is_proven = true;
+    const bool is_usable = connection->usable();
     pool_.keep({std::move(connection), Time::clock::now()});
-    if (is_reserved) reservations_.wake_queued();
+    if (is_reserved && is_usable) reservations_.wake_queued();
   } catch (const std::exception&) {  // out of memory: the connection is closed
   }
 
@@ -545,8 +548,9 @@ class OperationRunner final : private ConnectionUser {
     try {
       if (signal) connection->defer(std::move(signal));
       connection->defer(std::move(release));
-      connection->end_sending();  // makes the server end the BLPOP immediately
-    } catch (const Failure&) {    // the connection is already closed
+      // This makes the server end the BLPOP immediately. The reserved connection carries none.
+      if (!connection->is_reserved()) connection->end_sending();
+    } catch (const Failure&) {  // the connection is already closed
     }
     return_to_pool(std::move(connection));
   }
@@ -578,10 +582,11 @@ class OperationRunner final : private ConnectionUser {
       for (auto& [connection, since] : pool->take_all(may_have_replies)) {
         const bool is_late = now - since > endpoint_.command_timeout;
         const bool is_good =
-            is_open(*connection) && (connection->is_half_closed() || connection->usable());
+            is_open(*connection) && (connection->is_half_closed() || is_sound(*connection));
         const bool is_awaited = connection->is_half_closed() || connection->has_pending_replies();
         if (!is_good || (is_late && is_awaited)) {
-          if (is_good && !connection->is_half_closed()) note_failure(*connection, no_reply(), {});
+          if (is_good && !connection->is_half_closed())
+            close_siblings(*connection, connection->silent_since(), true);
           close(std::move(connection));
         } else {
           again = again || is_awaited;
@@ -727,7 +732,8 @@ class OperationRunner final : private ConnectionUser {
     reserved.receive_pending();
     reserved.receive();
     (void)reserved.next(std::numeric_limits<Connection::Number>::max());
-    return reserved.usable();
+    queue_unanswered(reserved.take_refused());
+    return is_sound(reserved) && !is_overdue(reserved);
   } catch (const Failure& failure) {
     // The server never accepted this connection, so no wait has depended on it.
     if (is_connection_limit(failure)) reservations_.forget(reserved);
@@ -753,19 +759,29 @@ class OperationRunner final : private ConnectionUser {
     }
   }
 
-  /// Removes from the pool, and returns, the connections to the server of `failed` that were last
-  /// used at `time` or earlier. With `never`, these are all idle connections to that server.
-  [[nodiscard]] std::vector<Pool::Idle> take_siblings(const Connection& failed, Time time) {
-    return pool_.take_all([&](const Pool::Idle& idle) {
-      return idle.since <= time && idle.connection->server() == failed.server();
-    });
+  /// Returns whether `connection` may stay in the pool. The reserved connection may do so although
+  /// the replies to an abandoned attempt are still pending.
+  [[nodiscard]] static bool is_sound(const Connection& connection) noexcept {
+    return connection.usable() ||
+           (connection.is_reserved() && connection.is_intact() && !connection.is_reusable());
+  }
+  /// Returns whether a reply on `connection` has been pending for the whole command_timeout.
+  [[nodiscard]] bool is_overdue(const Connection& connection) const noexcept {
+    return Time::clock::now() >= after(connection.silent_since(), endpoint_.command_timeout);
+  }
+  /// Returns whether `failure` is a refusal after which a new connection may reach a better server.
+  /// With Sentinel or a cluster, an address always leads to the same server.
+  [[nodiscard]] bool needs_other_server(const Failure& failure) const {
+    return is_from_replica(failure) || (!topology_->can_fail_over() && refuses_all_keys(failure));
   }
 
   /// Reads the pending replies of `connection`, blocking until `by` at most, and returns the
   /// connection to the pool. Closes it if that fails.
   void drain(std::unique_ptr<Connection> connection, Time by) noexcept {
     try {
-      if (connection->has_pending_replies()) connection->drain_by(by);
+      if (connection->is_reserved() ? connection->has_pending_releases()
+                                    : connection->has_pending_replies())
+        connection->drain_by(by);
       return_to_pool(std::move(connection));
     } catch (const std::exception&) {  // unconfirmed releases are sent again
       close(std::move(connection));
@@ -774,15 +790,16 @@ class OperationRunner final : private ConnectionUser {
 
   /// Reads the pending replies that have arrived, without blocking. Returns false if the connection
   /// has failed.
-  [[nodiscard]] static bool receive_pending(Connection& connection) try {
+  [[nodiscard]] bool receive_pending(Connection& connection) try {
     connection.receive_pending();
+    queue_unanswered(connection.take_refused());
     return true;
   } catch (const std::exception&) {  // the connection is closed, or out of memory
     return false;
   }
   /// Reads the pending replies that have arrived, without blocking. Returns false if the connection
   /// has failed, or if the server closed it after the last reply.
-  [[nodiscard]] static bool is_open(Connection& connection) {
+  [[nodiscard]] bool is_open(Connection& connection) {
     return receive_pending(connection) && (connection.has_pending_replies() || !connection.stale());
   }
 

@@ -200,6 +200,14 @@ inline constexpr const char* descriptor_limit{
          begins_with(text, "MASTERDOWN");
 }
 
+/// Returns whether `failure` is a transient error reply about the state of the whole server, such
+/// as NOREPLICAS or BUSY, and not about the keys of one command.
+[[nodiscard]] inline bool refuses_all_keys(const Failure& failure) {
+  return failure.code() == errc::server_error &&
+         decision_on(failure.what()) == Decision::transient &&
+         !begins_with(without_wrapping(failure.what()), "TRYAGAIN");
+}
+
 /// Returns whether the error shows that a key migrated to another node while a script ran. A resent
 /// script either finds its keys together again, or is redirected. So this error is transient for a
 /// script that is safe to run twice, and final for any other script.

@@ -116,15 +116,11 @@ class Node : Pinned {
   /// Returns an unused connection, or null if there is none. Set `replaces` if the caller's last
   /// connection has timed out: a new connection is then preferred, because the idle ones may be
   /// dead, too.
-  ///
-  /// Set `is_retry` if the caller's last request has failed. An idle connection is then checked
-  /// first, because a second failure makes the node count as down. The server may have closed even
-  /// a connection that has just entered the pool, because share_connections() adds old spare ones.
-  [[nodiscard]] std::unique_ptr<Connection> take(bool replaces, bool is_retry) {
+  [[nodiscard]] std::unique_ptr<Connection> take(bool replaces) {
     if (auto late = has_late_ ? take_late() : nullptr) return late;
     if (auto opened = replaces ? take_opened() : nullptr) return opened;
     while (!is_silent_) {
-      auto idle = runner_.lend({}, is_retry);
+      auto idle = runner_.lend({});
       if (!idle) break;
       if (!is_overdue(*idle)) {
         idle->health = health_;
@@ -308,7 +304,7 @@ class Node : Pinned {
       }
     }
     try {
-      if (late->has_pending_replies()) runner_.retire_siblings(*late);
+      if (late->has_pending_replies()) runner_.close_siblings(*late, late->silent_since(), true);
     } catch (const std::exception&) {  // out of memory: each of them times out by itself
     }
     runner_.close(std::move(late));

@@ -271,7 +271,7 @@ class NodeChannel {
 
   /// Takes an idle connection from the node, or asks the node to open one.
   void open(Time now) {
-    connection_ = node.take(reconnect_by_ != never, failures_ > 0);
+    connection_ = node.take(reconnect_by_ != never);
     if (connection_) {
       stop_opening();
       // An earlier user may have left a request that is still without a reply.
