@@ -19,6 +19,7 @@
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/inspect.hpp>

@@ -1,7 +1,7 @@
 #pragma once
 
 // The largest input and the largest replies that the library accepts. docs/options.md lists them
-// under "Limits".
+// under "Limits". The functions at the end refuse an invalid argument.
 
 #include <cstddef>
 #include <stdexcept>
@@ -33,6 +33,12 @@ inline constexpr std::size_t data_reply = std::size_t{1} << 30;
 inline constexpr int reply_depth = 256;
 
 }  // namespace size_limit
+
+/// Throws std::invalid_argument with the message "redis_lock: " + `complaint`, unless `good` is
+/// true.
+inline void require(bool good, const char* complaint) {
+  if (!good) throw std::invalid_argument(std::string("redis_lock: ") + complaint);
+}
 
 /// Throws std::invalid_argument if `text` has more than `limit` bytes. The message calls the text
 /// `what`, and does not quote it.

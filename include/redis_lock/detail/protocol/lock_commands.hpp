@@ -3,7 +3,6 @@
 // The keys of a lock, and the script calls that release, extend, reset and guard it.
 
 #include <algorithm>
-#include <array>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -20,14 +19,6 @@
 #include <redis_lock/reply.hpp>
 
 namespace redis_lock::detail {
-
-/// The key prefixes of a SharedLock and a Semaphore. Each key is a prefix followed by the name.
-namespace shared_prefix {
-inline constexpr std::string_view gate{"shared-lock:"}, readers{"shared-lock-readers:"},
-    signal{"shared-lock-signal:"}, drained{"shared-lock-drained:"}, fence{"shared-lock-fence:"},
-    permits{"semaphore:"}, permit_signal{"semaphore-signal:"};
-inline constexpr std::array all{gate, readers, signal, drained, fence, permits, permit_signal};
-}  // namespace shared_prefix
 
 /// The names of the Redis keys that one kind of acquisition uses. An empty name means that the key
 /// is not used.

@@ -1,34 +1,25 @@
 #pragma once
 
-// Validation of constructor arguments, and the keys that follow from a name and its options.
-// Invalid arguments are rejected, and excessive durations are clamped, before any use.
+// Validation of constructor arguments. Invalid arguments are rejected, and excessive durations are
+// clamped, before any use.
 
 #include <algorithm>
 #include <array>
 #include <chrono>
 #include <cstddef>
-#include <stdexcept>
 #include <string>
 #include <string_view>
 #include <utility>
-#include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
-#include <redis_lock/detail/protocol/lock_commands.hpp>
-#include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
-
-/// Throws std::invalid_argument with the message "redis_lock: " + `complaint`, unless `good` is
-/// true.
-inline void require(bool good, const char* complaint) {
-  if (!good) throw std::invalid_argument(std::string("redis_lock: ") + complaint);
-}
 
 /// The classes that refuse some of the options that a Lock accepts. `shared_lock` includes
 /// ReadLock, and `value_lock` is the lock of a Cache or of call_once().
@@ -117,15 +108,6 @@ void require_supported(const Options& options) {
 /// The largest connect_timeout and command_timeout. A dozen of them can be added to any time
 /// without overflow.
 inline constexpr std::chrono::hours longest_timeout{24 * 365};
-
-/// Returns the addresses that an endpoint names: its sentinels, its cluster nodes, or its only
-/// server. Returns none for a Unix socket.
-[[nodiscard]] inline std::vector<Address> addresses_of(const Endpoint& endpoint) {
-  if (!endpoint.unix_socket.empty()) return {};
-  if (endpoint.sentinel) return endpoint.sentinel->addresses;
-  if (!endpoint.cluster.empty()) return endpoint.cluster;
-  return {Address{endpoint.host, endpoint.port}};
-}
 
 /// Returns the endpoint with its timeouts clamped. Throws std::invalid_argument if it is invalid.
 [[nodiscard]] inline Endpoint validated(Endpoint endpoint) {
@@ -276,60 +258,6 @@ inline void check_guard(const std::string& value, std::string_view prefix, const
 /// Checks nothing else.
 inline void validate_for_multi_lock(const Options& options) {
   require_supported<LockClass::multi_lock>(options);
-}
-
-/// Returns the Redis keys for acquiring `name` as `kind`. Each key is a prefix followed by `name`.
-/// A Lock takes its prefixes from `options`, and the other kinds have fixed ones. `capacity` is the
-/// number of permits of a Semaphore, and is ignored for the other kinds.
-[[nodiscard]] inline Keys keys_of(const std::string& name, const Options& options,
-                                  Keys::Kind kind = Keys::Kind::lock, std::size_t capacity = 0) {
-  const auto key = [&](std::string_view prefix) { return std::string(prefix) + name; };
-  const auto fence = [&](std::string_view prefix) {
-    return options.fencing ? key(prefix) : std::string{};
-  };
-  namespace prefix = shared_prefix;
-  switch (kind) {
-    case Keys::Kind::lock: break;
-    case Keys::Kind::writing:
-      return {key(prefix::gate),    key(prefix::signal), fence(prefix::fence), kind,
-              key(prefix::readers), key(prefix::drained)};
-    case Keys::Kind::reading:
-      return {key(prefix::readers), key(prefix::signal), {}, kind, key(prefix::gate),
-              key(prefix::drained), "9007199254740992"};
-    case Keys::Kind::permit:
-      return {key(prefix::permits),    key(prefix::permit_signal), {}, kind, {}, {},
-              std::to_string(capacity)};
-  }
-  return {key(options.key_prefix), key(options.signal_prefix), fence(options.fence_prefix)};
-}
-
-/// Returns the keys like keys_of(), but makes sure that all are in one slot if `is_cluster` is
-/// true. If the lock's key has no hash tag, the name becomes the hash tag of all keys. Throws
-/// std::invalid_argument if the keys are still in different slots.
-[[nodiscard]] inline Keys routable_keys(bool is_cluster, const std::string& name,
-                                        const Options& options, Keys::Kind kind = Keys::Kind::lock,
-                                        std::size_t capacity = 0) {
-  auto keys = keys_of(name, options, kind, capacity);
-  if (!is_cluster) return keys;
-  if (!hash_tag(keys.lock)) keys = keys_of('{' + name + '}', options, kind, capacity);
-  const auto slot = slot_of(keys.lock);
-  // The keys of a SharedLock differ only in their prefixes, so if the signal is in the slot, all
-  // are.
-  require(slot_of(keys.signal) == slot && (keys.fence.empty() || slot_of(keys.fence) == slot),
-          "name: on a cluster it must not begin with '}', and the prefixes must have the same hash "
-          "tag, or none");
-  return keys;
-}
-
-/// Returns a string that identifies the data set of an endpoint. It is equal for endpoints that
-/// lead to the same keys, as far as their addresses show. It contains no password.
-[[nodiscard]] inline std::string server_identity(const Endpoint& endpoint) {
-  auto identity = std::to_string(endpoint.database) + ' ' + endpoint.unix_socket;
-  if (endpoint.sentinel) identity += endpoint.sentinel->master_name;
-  if (!endpoint.cluster.empty()) identity += ',';  // its keys have hash tags
-  for (const auto& [host, port] : addresses_of(endpoint))
-    identity += ',' + host + ' ' + std::to_string(port);
-  return identity;
 }
 
 }  // namespace redis_lock::detail

@@ -1,0 +1,90 @@
+#pragma once
+
+// Builds the Redis keys that follow from a name and its options.
+
+#include <array>
+#include <cstddef>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include <redis_lock/detail/protocol/limits.hpp>
+#include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/detail/protocol/slot_map.hpp>
+#include <redis_lock/endpoint.hpp>
+#include <redis_lock/options.hpp>
+
+namespace redis_lock::detail {
+
+/// The key prefixes of a SharedLock and a Semaphore. Each key is a prefix followed by the name.
+namespace shared_prefix {
+inline constexpr std::string_view gate{"shared-lock:"}, readers{"shared-lock-readers:"},
+    signal{"shared-lock-signal:"}, drained{"shared-lock-drained:"}, fence{"shared-lock-fence:"},
+    permits{"semaphore:"}, permit_signal{"semaphore-signal:"};
+inline constexpr std::array all{gate, readers, signal, drained, fence, permits, permit_signal};
+}  // namespace shared_prefix
+
+/// Returns the Redis keys for acquiring `name` as `kind`. Each key is a prefix followed by `name`.
+/// A Lock takes its prefixes from `options`, and the other kinds have fixed ones. `capacity` is the
+/// number of permits of a Semaphore, and is ignored for the other kinds.
+[[nodiscard]] inline Keys keys_of(const std::string& name, const Options& options,
+                                  Keys::Kind kind = Keys::Kind::lock, std::size_t capacity = 0) {
+  const auto key = [&](std::string_view prefix) { return std::string(prefix) + name; };
+  const auto fence = [&](std::string_view prefix) {
+    return options.fencing ? key(prefix) : std::string{};
+  };
+  namespace prefix = shared_prefix;
+  switch (kind) {
+    case Keys::Kind::lock: break;
+    case Keys::Kind::writing:
+      return {key(prefix::gate),    key(prefix::signal), fence(prefix::fence), kind,
+              key(prefix::readers), key(prefix::drained)};
+    case Keys::Kind::reading:
+      return {key(prefix::readers), key(prefix::signal), {}, kind, key(prefix::gate),
+              key(prefix::drained), "9007199254740992"};
+    case Keys::Kind::permit:
+      return {key(prefix::permits),    key(prefix::permit_signal), {}, kind, {}, {},
+              std::to_string(capacity)};
+  }
+  return {key(options.key_prefix), key(options.signal_prefix), fence(options.fence_prefix)};
+}
+
+/// Returns the keys like keys_of(), but makes sure that all are in one slot if `is_cluster` is
+/// true. If the lock's key has no hash tag, the name becomes the hash tag of all keys. Throws
+/// std::invalid_argument if the keys are still in different slots.
+[[nodiscard]] inline Keys routable_keys(bool is_cluster, const std::string& name,
+                                        const Options& options, Keys::Kind kind = Keys::Kind::lock,
+                                        std::size_t capacity = 0) {
+  auto keys = keys_of(name, options, kind, capacity);
+  if (!is_cluster) return keys;
+  if (!hash_tag(keys.lock)) keys = keys_of('{' + name + '}', options, kind, capacity);
+  const auto slot = slot_of(keys.lock);
+  // The keys of a SharedLock differ only in their prefixes, so if the signal is in the slot, all
+  // are.
+  require(slot_of(keys.signal) == slot && (keys.fence.empty() || slot_of(keys.fence) == slot),
+          "name: on a cluster it must not begin with '}', and the prefixes must have the same hash "
+          "tag, or none");
+  return keys;
+}
+
+/// Returns the addresses that an endpoint names: its sentinels, its cluster nodes, or its only
+/// server. Returns none for a Unix socket.
+[[nodiscard]] inline std::vector<Address> addresses_of(const Endpoint& endpoint) {
+  if (!endpoint.unix_socket.empty()) return {};
+  if (endpoint.sentinel) return endpoint.sentinel->addresses;
+  if (!endpoint.cluster.empty()) return endpoint.cluster;
+  return {Address{endpoint.host, endpoint.port}};
+}
+
+/// Returns a string that identifies the data set of an endpoint. It is equal for endpoints that
+/// lead to the same keys, as far as their addresses show. It contains no password.
+[[nodiscard]] inline std::string server_identity(const Endpoint& endpoint) {
+  auto identity = std::to_string(endpoint.database) + ' ' + endpoint.unix_socket;
+  if (endpoint.sentinel) identity += endpoint.sentinel->master_name;
+  if (!endpoint.cluster.empty()) identity += ',';  // its keys have hash tags
+  for (const auto& [host, port] : addresses_of(endpoint))
+    identity += ',' + host + ' ' + std::to_string(port);
+  return identity;
+}
+
+}  // namespace redis_lock::detail
