@@ -275,7 +275,7 @@ class QuorumSimulation {
       auto& here = processes_[p].to[i];
       if (here.number != number) return;
       here.is_open = true;
-      processes_[p].leases.set_link(i, Leases::Reachability::open, usual(here));
+      processes_[p].leases.set_reachability(i, Leases::Reachability::open, usual(here));
       advance(p);
     });
   }
@@ -288,10 +288,10 @@ class QuorumSimulation {
     ++to.number;
     trace(": ", p, " loses its connection to ", i);
     for (const auto& request : std::exchange(to.unanswered, {})) {
-      processes_[p].leases.failed(i, request, false, now_);
+      processes_[p].leases.on_failure(i, request, false, now_);
       if (request.kind == Kind::release) release_later(p, i, request.id);
     }
-    processes_[p].leases.set_link(i, Leases::Reachability::down, {});
+    processes_[p].leases.set_reachability(i, Leases::Reachability::down, {});
     open(p, i);
     advance(p);
   }
@@ -334,9 +334,9 @@ class QuorumSimulation {
     const auto end = sent.request.sent + sent.request.wait;
     if (now_ < end && !nodes_[i].is_frozen)
       return in(probe_interval, [=, this] { check_timeout(i, sent); });
-    process.leases.silent(i);
+    process.leases.on_overdue(i);
     if (sent.request.kind == Kind::queue && process.leases.id() == sent.request.id)
-      process.leases.distrust_wait();
+      process.leases.abort_blpop();
     advance(sent.process);
   }
 
@@ -477,24 +477,24 @@ class QuorumSimulation {
     for (bool is_done = false; !std::exchange(is_done, true);) {
       leases.advance(now_);
       for (std::size_t i = 0; i < nodes_.size(); ++i) {
-        while (leases.due(i) <= now_) {
+        while (leases.next_request_at(i) <= now_) {
           if (!process.to[i].is_open && leases.nodes()[i].ids_to_release.empty()) {
-            is_done = is_done && leases.nodes()[i].link == Leases::Reachability::down;
-            leases.set_link(i, Leases::Reachability::down, {});
+            is_done = is_done && leases.nodes()[i].reachability == Leases::Reachability::down;
+            leases.set_reachability(i, Leases::Reachability::down, {});
             break;
           }
-          const auto request = leases.next(i, now_);
+          const auto request = leases.take_request(i, now_);
           process.to[i].is_open ? send(p, i, request) : release_later(p, i, request.id);
         }
       }
     }
-    auto due = leases.next_check();
+    auto due = leases.next_advance_at();
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
-      if (process.to[i].is_open) due = std::min(due, leases.due(i));
+      if (process.to[i].is_open) due = std::min(due, leases.next_request_at(i));
     }
     if (leases.phase() == Phase::held)
       due = std::min({due, leases.held_until(), process.renewed_at + lease_ / 3});
-    if (leases.phase() == Phase::stuck &&
+    if (leases.phase() == Phase::no_majority &&
         !std::exchange(process.pauses, true))  // no majority works
       schedule(p, now_ + milliseconds{50}, [=, this] { call_again(p); });
     if (leases.phase() == Phase::idle && std::exchange(process.wants, false))
@@ -524,7 +524,7 @@ class QuorumSimulation {
     process.pauses = false;
     if (process.polls) {
       const auto timeout = regime_ == Regime::maintenance ? milliseconds{300} : milliseconds{30};
-      process.leases.wait_until(now_ + (chance(30) ? milliseconds{0} : timeout), now_);
+      process.leases.set_deadline(now_ + (chance(30) ? milliseconds{0} : timeout), now_);
     }
     // This process has a new lock object each time, and now and then new Clients, too.
     if (p % 3 == 2) process.leases.memory = {process.leases.memory.was_contended && chance(50), {}};
@@ -602,7 +602,7 @@ class QuorumSimulation {
     judge_joins(process);
     if (process.broken_at != never && process.leases.held_until() > process.broken_at + lease_)
       fail("a lock that another process has held in between seems never lost");
-    const auto verdict = process.leases.verdict();
+    const auto verdict = process.leases.majority_result();
     const bool is_lost =
         now_ >= process.leases.held_until() || (verdict && redis_lock::detail::is_lost(*verdict));
     if (!is_lost || process.held_since == Time{}) return;
@@ -730,7 +730,7 @@ class QuorumSimulation {
     auto& process = processes_[p];
     const auto& mine = process.leases.nodes();
     const auto is_voting = [](const auto& node) {
-      return node.has_key || node.asked == Kind::take;
+      return node.has_key || node.pending_write == Kind::take;
     };
     if (process.is_paused || !process.wants || vacant_since_ != never ||
         std::any_of(mine.begin(), mine.end(), is_voting) ||

@@ -26,7 +26,7 @@ class ThreeNodes : public ::testing::Test {
 
   ThreeNodes() {
     leases.acquire(ids, start);
-    for (std::size_t i = 0; i < 3; ++i) asked.push_back(leases.next(i, start));
+    for (std::size_t i = 0; i < 3; ++i) asked.push_back(leases.take_request(i, start));
   }
   void answer(std::size_t node, const NodeRequest& request, const NodeAnswer& said, Time now) {
     leases.on_reply(node, request, said, now);
@@ -59,55 +59,57 @@ TEST_F(QuorumStates, OfAMajorityHoldTheLockFromBeforeTheRequest) {
 }
 
 TEST_F(QuorumStates, CountWhenAMajorityIsConfirmedLaterThanTheirGrant) {
-  const auto joins = leases.next(2, start + 20ms);
+  const auto joins = leases.take_request(2, start + 20ms);
   EXPECT_EQ(joins.kind, NodeRequest::Kind::take);
   EXPECT_NE(joins.id, asked[2].id) << "each SET has an id of its own";
   leases.extend(3s, start + 1000ms);
-  const auto one = leases.next(0, start + 1000ms), two = leases.next(1, start + 1000ms);
+  const auto one = leases.take_request(0, start + 1000ms),
+             two = leases.take_request(1, start + 1000ms);
   answer(2, joins, grant, start + 1010ms);
   answer(0, one, grant, start + 1020ms);
   answer(1, two, grant, start + 1020ms);
   EXPECT_FALSE(leases.counts(leases.nodes()[2])) << "these requests were under way before";
-  EXPECT_LE(leases.due(0), start + 1200ms) << "the others are renewed early";
-  const auto again = leases.next(0, start + 1200ms), last = leases.next(1, start + 1200ms);
+  EXPECT_LE(leases.next_request_at(0), start + 1200ms) << "the others are renewed early";
+  const auto again = leases.take_request(0, start + 1200ms),
+             last = leases.take_request(1, start + 1200ms);
   answer(0, again, grant, start + 1201ms);
   answer(1, last, grant, start + 1201ms);
   EXPECT_TRUE(leases.counts(leases.nodes()[2]));
   leases.extend(3s, start + 2300ms);
-  answer(0, leases.next(0, start + 2300ms), gone, start + 2301ms);
-  EXPECT_FALSE(leases.verdict()) << "another node may lose the key";
-  answer(1, leases.next(1, start + 2300ms), gone, start + 2301ms);
-  EXPECT_EQ(leases.verdict(), ScriptResult::gone);
+  answer(0, leases.take_request(0, start + 2300ms), gone, start + 2301ms);
+  EXPECT_FALSE(leases.majority_result()) << "another node may lose the key";
+  answer(1, leases.take_request(1, start + 2300ms), gone, start + 2301ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::gone);
 }
 
 TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
   leases.extend(1s, start + 100ms);
-  leases.failed(0, leases.next(0, start + 100ms), false, start + 101ms);
-  answer(1, leases.next(1, start + 100ms), grant, start + 101ms);
+  leases.on_failure(0, leases.take_request(0, start + 100ms), false, start + 101ms);
+  answer(1, leases.take_request(1, start + 100ms), grant, start + 101ms);
   leases.extend(3s, start + 200ms);
-  answer(0, leases.next(0, start + 200ms), grant, start + 201ms);
-  answer(1, leases.next(1, start + 200ms), grant, start + 201ms);
+  answer(0, leases.take_request(0, start + 200ms), grant, start + 201ms);
+  answer(1, leases.take_request(1, start + 200ms), grant, start + 201ms);
   EXPECT_EQ(leases.held_until(), start + 200ms + redis_lock::detail::validity(1s));
 }
 
 TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {
   leases.extend(3s, start + 100ms);
-  const auto one = leases.next(0, start + 100ms);
-  answer(2, leases.next(2, start + 100ms), grant, start + 101ms);
+  const auto one = leases.take_request(0, start + 100ms);
+  answer(2, leases.take_request(2, start + 100ms), grant, start + 101ms);
   answer(0, one, gone, start + 101ms);
-  ASSERT_EQ(leases.verdict(), ScriptResult::gone);
-  EXPECT_EQ(leases.next(2, start + 101ms).kind, Kind::release);
-  EXPECT_EQ(leases.due(), Time::max());
+  ASSERT_EQ(leases.majority_result(), ScriptResult::gone);
+  EXPECT_EQ(leases.take_request(2, start + 101ms).kind, Kind::release);
+  EXPECT_EQ(leases.next_request_at(), Time::max());
 }
 
 TEST_F(QuorumStates, AreNotShortenedForOneThatJoins) {
   leases.extend(60s, start + 100ms);
   for (std::size_t i = 0; i < 3; ++i)
-    answer(i, leases.next(i, start + 100ms), grant, start + 101ms);
+    answer(i, leases.take_request(i, start + 100ms), grant, start + 101ms);
   const auto end = leases.held_until();
   for (std::size_t i = 0; i < 2; ++i) {
-    ASSERT_LE(leases.due(i), start + 200ms);
-    answer(i, leases.next(i, start + 200ms), grant, start + 201ms);
+    ASSERT_LE(leases.next_request_at(i), start + 200ms);
+    answer(i, leases.take_request(i, start + 200ms), grant, start + 201ms);
   }
   EXPECT_TRUE(leases.counts(leases.nodes()[2]));
   EXPECT_GE(leases.held_until(), end);
@@ -115,51 +117,51 @@ TEST_F(QuorumStates, AreNotShortenedForOneThatJoins) {
 
 TEST_F(QuorumStates, WithoutRenewalGiveTheRestToOneThatJoins) {
   leases.renew_until(Time::min());
-  ASSERT_LE(leases.due(2), start + 1s);
-  const auto joins = leases.next(2, start + 1s);
+  ASSERT_LE(leases.next_request_at(2), start + 1s);
+  const auto joins = leases.take_request(2, start + 1s);
   EXPECT_EQ(joins.sent + joins.lease, leases.held_until());
   answer(2, joins, grant, start + 1001ms);
-  EXPECT_EQ(leases.due(), Time::max()) << "the others are not extended";
+  EXPECT_EQ(leases.next_request_at(), Time::max()) << "the others are not extended";
 }
 
 TEST_F(QuorumStates, AreNotShortenedByAnExtensionThatHasFailed) {
   leases.extend(1s, start + 100ms);
-  leases.give_up_extension();
-  EXPECT_EQ(leases.due(0), Time::max());
+  leases.abandon_extension();
+  EXPECT_EQ(leases.next_request_at(0), Time::max());
 }
 
 TEST_F(QuorumStates, AskOneThatKeepsRefusingWithEachRenewal) {
-  for (int i = 0; i < 20 && leases.due(2) != Time::max(); ++i) {
-    const auto now = leases.due(2);
-    leases.failed(2, leases.next(2, now), true, now);
+  for (int i = 0; i < 20 && leases.next_request_at(2) != Time::max(); ++i) {
+    const auto now = leases.next_request_at(2);
+    leases.on_failure(2, leases.take_request(2, now), true, now);
   }
-  EXPECT_LT(leases.nodes()[2].asked_at, start + 1s);
+  EXPECT_LT(leases.nodes()[2].write_sent_at, start + 1s);
   leases.extend(3s, start + 1s);
-  EXPECT_EQ(leases.due(2), start + 1s);
+  EXPECT_EQ(leases.next_request_at(2), start + 1s);
 }
 
 TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyIsDown) {
   leases.release(start + 10ms);
-  answer(1, leases.next(1, start + 10ms), grant, start + 11ms);
-  EXPECT_EQ(leases.due(2), Time::max()) << "it has no key";
-  leases.set_link(0, QuorumState::Reachability::down, {});
+  answer(1, leases.take_request(1, start + 10ms), grant, start + 11ms);
+  EXPECT_EQ(leases.next_request_at(2), Time::max()) << "it has no key";
+  leases.set_reachability(0, QuorumState::Reachability::down, {});
   leases.advance(start + 12ms);
-  EXPECT_FALSE(leases.verdict()) << "only one node has replied";
-  ASSERT_LE(leases.due(2), start + 12ms);
-  answer(2, leases.next(2, start + 12ms), gone, start + 13ms);
-  EXPECT_EQ(leases.verdict(), ScriptResult::ok);
-  EXPECT_NE(leases.due(0), Time::max()) << "the failed node still gets its release";
+  EXPECT_FALSE(leases.majority_result()) << "only one node has replied";
+  ASSERT_LE(leases.next_request_at(2), start + 12ms);
+  answer(2, leases.take_request(2, start + 12ms), gone, start + 13ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
+  EXPECT_NE(leases.next_request_at(0), Time::max()) << "the failed node still gets its release";
 }
 
 TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyHangs) {
   leases.release(start + 10ms);
-  (void)leases.next(0, start + 10ms);
-  answer(1, leases.next(1, start + 10ms), grant, start + 11ms);
-  ASSERT_EQ(leases.next_check(), start + 510ms);
+  (void)leases.take_request(0, start + 10ms);
+  answer(1, leases.take_request(1, start + 10ms), grant, start + 11ms);
+  ASSERT_EQ(leases.next_advance_at(), start + 510ms);
   leases.advance(start + 510ms);
-  ASSERT_LE(leases.due(2), start + 510ms);
-  answer(2, leases.next(2, start + 510ms), gone, start + 511ms);
-  EXPECT_EQ(leases.verdict(), ScriptResult::ok);
+  ASSERT_LE(leases.next_request_at(2), start + 510ms);
+  answer(2, leases.take_request(2, start + 510ms), gone, start + 511ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
 }
 
 /// A caller that has asked three nodes for a lock which others want, too.
@@ -168,15 +170,15 @@ class WaiterOnNodes : public ThreeNodes {
   /// Has all nodes refuse. Returns the wait at the first.
   [[nodiscard]] NodeRequest queue() {
     for (std::size_t i = 3; i-- > 0;) answer(i, asked[i], refusal, start + 1ms);
-    return leases.next(0, start + 1ms);
+    return leases.take_request(0, start + 1ms);
   }
   /// Answers the reads of all nodes that are due at `now`. An empty holder stands for a free node.
   void read(const std::array<std::string, 3>& holders, Time now, std::chrono::seconds left = 60s) {
     leases.advance(now);
     std::vector<NodeRequest> reads;
     for (std::size_t i = 0; i < 3; ++i) {
-      ASSERT_LE(leases.due(i), now);
-      reads.push_back(leases.next(i, now));
+      ASSERT_LE(leases.next_request_at(i), now);
+      reads.push_back(leases.take_request(i, now));
       ASSERT_EQ(reads.back().kind, Kind::read);
     }
     for (std::size_t i = 0; i < 3; ++i)
@@ -188,106 +190,106 @@ TEST_F(WaiterOnNodes, KeepsItsPositionIfItsReadsMeetHandOffs) {
   const auto wait = queue();
   EXPECT_GT(wait.wait, 1h);
   EXPECT_EQ(wait.lease, 4500ms) << "a claim";
-  EXPECT_EQ(leases.next_check(), start + 3001ms);
-  read({"second", "", ""}, leases.next_check());
-  read({"third", "second", "second"}, leases.next_check());
-  read({"", "", ""}, leases.next_check());
-  read({"fourth", "", ""}, leases.next_check());
-  read({"fourth", "fourth", "fourth"}, leases.next_check());
+  EXPECT_EQ(leases.next_advance_at(), start + 3001ms);
+  read({"second", "", ""}, leases.next_advance_at());
+  read({"third", "second", "second"}, leases.next_advance_at());
+  read({"", "", ""}, leases.next_advance_at());
+  read({"fourth", "", ""}, leases.next_advance_at());
+  read({"fourth", "fourth", "fourth"}, leases.next_advance_at());
   EXPECT_EQ(leases.queued_at(), 0U);
-  EXPECT_EQ(leases.due(), Time::max()) << "nothing is released";
+  EXPECT_EQ(leases.next_request_at(), Time::max()) << "nothing is released";
 }
 
 TEST_F(WaiterOnNodes, KeepsItsPositionDuringTheClaimOfAPausedWaiter) {
   (void)queue();
-  for (const auto left : {4s, 3s}) read({"paused", "", ""}, leases.next_check(), left);
+  for (const auto left : {4s, 3s}) read({"paused", "", ""}, leases.next_advance_at(), left);
   EXPECT_EQ(leases.queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, LeavesTheQueueIfALeftoverKeyBlocksIt) {
   const auto wait = queue();
   read({"another", "", ""}, start + 3001ms);
-  ASSERT_EQ(leases.next_check(), start + 4001ms);
+  ASSERT_EQ(leases.next_advance_at(), start + 4001ms);
   read({"another", "", ""}, start + 4001ms);
-  const auto leaves = leases.next(0, start + 4001ms);
+  const auto leaves = leases.take_request(0, start + 4001ms);
   EXPECT_EQ(leaves.kind, Kind::release);
   EXPECT_EQ(leaves.id, wait.id);
-  EXPECT_EQ(leases.next(1, start + 4001ms).kind, Kind::take);
+  EXPECT_EQ(leases.take_request(1, start + 4001ms).kind, Kind::take);
 }
 
 TEST_F(WaiterOnNodes, ReadsANodeAgainThatWasDown) {
-  leases.set_link(0, QuorumState::Reachability::down, {});
-  leases.failed(0, asked[0], true, start);
+  leases.set_reachability(0, QuorumState::Reachability::down, {});
+  leases.on_failure(0, asked[0], true, start);
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
-  ASSERT_EQ(leases.next(1, start + 1ms).kind, Kind::queue);
+  ASSERT_EQ(leases.take_request(1, start + 1ms).kind, Kind::queue);
   read({"another", "another", "another"}, start + 3001ms);
   EXPECT_EQ(leases.queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWait) {
-  leases.failed(0, queue(), true, start + 2ms);
+  leases.on_failure(0, queue(), true, start + 2ms);
   read({"another", "another", "another"}, start + 2ms);
   ASSERT_EQ(leases.queued_at(), 1U);
-  ASSERT_EQ(leases.next(1, start + 2ms).kind, Kind::queue);
+  ASSERT_EQ(leases.take_request(1, start + 2ms).kind, Kind::queue);
   read({"another", "another", "another"}, start + 3002ms);
   EXPECT_EQ(leases.queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften) {
-  leases.failed(0, queue(), true, start + 2ms);
+  leases.on_failure(0, queue(), true, start + 2ms);
   auto now = start + 2ms;
   for (; now < start + 10s; now += 1s) {
     read({"another", "another", "another"}, now);
     if (leases.queued_at() == 0) break;
-    answer(1, leases.next(1, now), refusal, now + 1s);
+    answer(1, leases.take_request(1, now), refusal, now + 1s);
   }
   EXPECT_EQ(now, start + 3002ms);
 }
 
 TEST_F(WaiterOnNodes, AwaitsTheConnectionToTheFirstNodeOnlyBriefly) {
-  leases.set_link(0, QuorumState::Reachability::connecting, {});
+  leases.set_reachability(0, QuorumState::Reachability::connecting, {});
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
   EXPECT_EQ(leases.queued_at(), redis_lock::detail::no_node);
-  ASSERT_EQ(leases.next_check(), start + 21ms);
+  ASSERT_EQ(leases.next_advance_at(), start + 21ms);
   leases.advance(start + 21ms);
   EXPECT_EQ(leases.queued_at(), 1U);
 }
 
 TEST_F(WaiterOnNodes, DoesNotKeepAKeyForANodeThatNeverConnects) {
-  leases.set_link(2, QuorumState::Reachability::connecting, {});
+  leases.set_reachability(2, QuorumState::Reachability::connecting, {});
   answer(0, asked[0], grant, start + 1ms);
   answer(1, asked[1], refusal, start + 1ms);
   leases.advance(start + 21ms);
-  EXPECT_EQ(leases.next(0, start + 21ms).kind, Kind::release);
+  EXPECT_EQ(leases.take_request(0, start + 21ms).kind, Kind::release);
 }
 
 TEST_F(WaiterOnNodes, MovesWhenAnEarlierNodeAnswersLate) {
-  leases.silent(0);
+  leases.on_overdue(0);
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 30ms);
-  ASSERT_EQ(leases.next(0, start + 30ms).kind, Kind::release);
-  ASSERT_EQ(leases.next(1, start + 30ms).kind, Kind::queue);
-  answer(0, leases.next(0, start + 30ms), refusal, start + 40ms);
+  ASSERT_EQ(leases.take_request(0, start + 30ms).kind, Kind::release);
+  ASSERT_EQ(leases.take_request(1, start + 30ms).kind, Kind::queue);
+  answer(0, leases.take_request(0, start + 30ms), refusal, start + 40ms);
   EXPECT_EQ(leases.queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, KeepsItsTurnWhileTheReleaseIsUnderWay) {
   answer(0, queue(), grant, start + 1s);
-  answer(0, leases.next(0, start + 1s), grant, start + 1s);
+  answer(0, leases.take_request(0, start + 1s), grant, start + 1s);
   auto now = start + 1s;
-  for (; now < start + 1200ms; now = std::max(now + 1ms, leases.due())) {
-    for (std::size_t i = 1; i < 3; ++i) answer(i, leases.next(i, now), refusal, now);
+  for (; now < start + 1200ms; now = std::max(now + 1ms, leases.next_request_at())) {
+    for (std::size_t i = 1; i < 3; ++i) answer(i, leases.take_request(i, now), refusal, now);
   }
-  for (std::size_t i = 1; i < 3; ++i) answer(i, leases.next(i, now), grant, now);
+  for (std::size_t i = 1; i < 3; ++i) answer(i, leases.take_request(i, now), grant, now);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::held);
 }
 
 TEST_F(WaiterOnNodes, WakesNoWaiterWithAKeyThatTheHolderLacks) {
   answer(0, queue(), grant, start + 1s);
-  answer(0, leases.next(0, start + 1s), grant, start + 1s);
+  answer(0, leases.take_request(0, start + 1s), grant, start + 1s);
   for (const auto now : {start + 1s, start + 1300ms}) {
-    for (std::size_t i = 1; i < 3; ++i) answer(i, leases.next(i, now), refusal, now);
+    for (std::size_t i = 1; i < 3; ++i) answer(i, leases.take_request(i, now), refusal, now);
   }
-  const auto release = leases.next(0, start + 1300ms);
+  const auto release = leases.take_request(0, start + 1300ms);
   EXPECT_EQ(release.kind, Kind::release);
   EXPECT_FALSE(release.wakes);
   EXPECT_EQ(leases.queued_at(), 1U);
@@ -297,10 +299,10 @@ TEST_F(WaiterOnNodes, ThatTriesOnceYieldsOnlyToAFreshClaim) {
   for (const auto left : {4500ms, 3000ms, 60'000ms}) {
     QuorumState once{3, 3s};
     once.memory.was_contended = true;
-    once.wait_until(start, start);
+    once.set_deadline(start, start);
     once.acquire(ids, start);
     for (std::size_t i = 0; i < 3; ++i)
-      once.on_reply(i, once.next(i, start),
+      once.on_reply(i, once.take_request(i, start),
                     {ScriptResult::other_holder, i == 0 ? "woken" : "", left}, start);
     once.advance(start);
     EXPECT_EQ(once.phase() == QuorumState::Phase::idle, left == 4500ms);
@@ -313,47 +315,48 @@ TEST_F(WaiterOnNodes, YieldsToAFreshClaimOnALaterNode) {
     waiter.memory.was_contended = true;
     waiter.acquire(ids, start);
     for (std::size_t i = 0; i < 3; ++i)
-      waiter.on_reply(i, waiter.next(i, start),
+      waiter.on_reply(i, waiter.take_request(i, start),
                       {ScriptResult::other_holder, i == 1 ? "woken" : "", left}, start);
     waiter.advance(start);
-    EXPECT_EQ(waiter.next(0, start).kind, left == 4500ms ? Kind::read : Kind::take);
+    EXPECT_EQ(waiter.take_request(0, start).kind, left == 4500ms ? Kind::read : Kind::take);
   }
 }
 
 TEST_F(WaiterOnNodes, LetsTheNodeEndItsWaitAtTheDeadline) {
-  leases.wait_until(start + 101ms, start);
+  leases.set_deadline(start + 101ms, start);
   const auto wait = queue();
   EXPECT_EQ(wait.wait, 100ms);
   leases.advance(start + 101ms);
   answer(0, wait, refusal, start + 103ms);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::idle);
-  EXPECT_EQ(leases.due(), Time::max()) << "nothing is released, and no connection closed";
+  EXPECT_EQ(leases.next_request_at(), Time::max())
+      << "nothing is released, and no connection closed";
 }
 
 TEST_F(WaiterOnNodes, YieldsWithoutWaitingForANodeThatHangs) {
-  leases.silent(2);
+  leases.on_overdue(2);
   answer(1, asked[1], grant, start + 1ms);
   answer(0, asked[0], refusal, start + 1ms);
-  EXPECT_EQ(leases.next(1, start + 1ms).kind, Kind::release);
+  EXPECT_EQ(leases.take_request(1, start + 1ms).kind, Kind::release);
 }
 
 TEST_F(WaiterOnNodes, WaitsForTheExtensionOfItsClaimUnlessThatIsLate) {
   answer(0, queue(), grant, start + 1500ms);
-  ASSERT_EQ(leases.next(0, start + 1500ms).kind, Kind::extend);
+  ASSERT_EQ(leases.take_request(0, start + 1500ms).kind, Kind::extend);
   for (std::size_t i = 1; i < 3; ++i)
-    answer(i, leases.next(i, start + 1500ms), grant, start + 1501ms);
+    answer(i, leases.take_request(i, start + 1500ms), grant, start + 1501ms);
   leases.advance(start + 1600ms);
   ASSERT_EQ(leases.phase(), QuorumState::Phase::acquiring);
-  leases.silent(0);
+  leases.on_overdue(0);
   leases.advance(start + 1600ms);
   ASSERT_EQ(leases.phase(), QuorumState::Phase::held);
-  EXPECT_LE(leases.due(0), start + 1700ms) << "the holder extends the claim";
+  EXPECT_LE(leases.next_request_at(0), start + 1700ms) << "the holder extends the claim";
 }
 
 TEST_F(WaiterOnNodes, CountsNoClaimAsALease) {
   answer(0, queue(), grant, start + 2900ms);
-  const auto again = leases.next(0, start + 2900ms);
-  answer(1, leases.next(1, start + 2900ms), grant, start + 2901ms);
+  const auto again = leases.take_request(0, start + 2900ms);
+  answer(1, leases.take_request(1, start + 2900ms), grant, start + 2901ms);
   leases.advance(start + 2950ms);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::acquiring);
   answer(0, again, grant, start + 2960ms);
@@ -365,17 +368,17 @@ TEST(QuorumStatesWhileNodesConnect, AreAwaitedIfTheyComeRightAfterTheMajority) {
   const Time start{1s};
   QuorumState leases{3, 3s};
   leases.acquire(ids, start);
-  leases.set_link(2, redis_lock::detail::NodeView::Reachability::connecting, {});
+  leases.set_reachability(2, redis_lock::detail::NodeView::Reachability::connecting, {});
   const auto answer = [&](std::size_t node, const NodeRequest& request, Time now) {
     leases.on_reply(node, request, {ScriptResult::ok}, now);
     leases.advance(now);
   };
-  const auto one = leases.next(0, start), two = leases.next(1, start);
+  const auto one = leases.take_request(0, start), two = leases.take_request(1, start);
   answer(0, one, start + 1ms);
   answer(1, two, start + 1ms);
-  leases.set_link(2, redis_lock::detail::NodeView::Reachability::open,
-                  15ms);  // to connect takes longer than to answer
-  const auto last = leases.next(2, start + 8ms);
+  leases.set_reachability(2, redis_lock::detail::NodeView::Reachability::open,
+                          15ms);  // to connect takes longer than to answer
+  const auto last = leases.take_request(2, start + 8ms);
   leases.advance(start + 8ms);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::acquiring);
   answer(2, last, start + 9ms);

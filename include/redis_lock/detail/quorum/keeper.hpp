@@ -59,7 +59,7 @@ class QuorumKeeper final : public Loop::Job {
 
   /// Takes over a lock that was just acquired, in order to set its key on the nodes that lack it.
   void keep(const QuorumLeasePtr& lease) noexcept try {
-    const auto from = lease->quorum.due();
+    const auto from = lease->quorum.next_request_at();
     if (from == never) return;
     loop_->start();
     const std::lock_guard guard{mutex_};
@@ -111,16 +111,16 @@ class QuorumKeeper final : public Loop::Job {
     const std::lock_guard guard{mutex_};
     const auto may_be_known = [](const auto& each) {
       const auto& quorum = static_cast<const QuorumLease&>(*each).quorum;
-      return !verdict_on(quorum) && !quorum.is_hopeless();
+      return !extension_result(quorum) && !quorum.needs_failed_nodes();
     };
     if (Time::clock::now() < limit && std::any_of(leases.begin(), leases.end(), may_be_known))
       return false;
     for (const auto& each : leases) {
       auto& lease = static_cast<QuorumLease&>(*each);
-      const auto result = verdict_on(lease.quorum);
+      const auto result = extension_result(lease.quorum);
       lease.latest_renewal = {result, false};
       if (!result) lease.latest_renewal.failure = channels_->no_majority(&lease);
-      if (result && !is_lost(*result)) lease.shortest_in_doubt = lease.quorum.certain();
+      if (result && !is_lost(*result)) lease.shortest_in_doubt = lease.quorum.certain_duration();
     }
     return true;
   }
@@ -142,17 +142,17 @@ class QuorumKeeper final : public Loop::Job {
       serve(lease);
     }
     try {
-      while (!verdict_on(quorum)) {
+      while (!extension_result(quorum)) {
         const auto lease_end = lease->expires_at.load();
-        if (quorum.is_hopeless()) channels_->throw_unless_better(lease.get(), end);
+        if (quorum.needs_failed_nodes()) channels_->throw_unless_better(lease.get(), end);
         if (Time::clock::now() >= lease_end) throw channels_->no_majority(lease.get());
         changed_.wait_until(guard, waitable(lease_end));
       }
     } catch (...) {
-      lease->quorum.give_up_extension();
+      lease->quorum.abandon_extension();
       throw;
     }
-    return *verdict_on(quorum);
+    return *extension_result(quorum);
   }
 
   /// Reads the replies, advances each lock that needs work, and sends the requests that are due.
@@ -222,8 +222,9 @@ class QuorumKeeper final : public Loop::Job {
   }
   /// Returns the majority's result for the latest extension, or nothing if it is not known yet.
   /// Returns `gone` if `quorum` is not in Phase::held, for example because the release has begun.
-  [[nodiscard]] static std::optional<ScriptResult> verdict_on(const QuorumState& quorum) {
-    return quorum.phase() == QuorumState::Phase::held ? quorum.verdict() : ScriptResult::gone;
+  [[nodiscard]] static std::optional<ScriptResult> extension_result(const QuorumState& quorum) {
+    return quorum.phase() == QuorumState::Phase::held ? quorum.majority_result()
+                                                      : ScriptResult::gone;
   }
 
   const std::shared_ptr<Loop> loop_;

@@ -29,7 +29,7 @@ struct QuorumLease : Lease {
   /// otherwise. If the replies to the release show a loss, records that loss in the lease. Call it
   /// after the release has finished.
   [[nodiscard]] Event::Kind end_of_release() noexcept {
-    const auto result = quorum.verdict();
+    const auto result = quorum.majority_result();
     if (result && detail::is_lost(*result)) found_lost(reason_of(*result));
     return is_lost() ? Event::Kind::lost : Event::Kind::released;
   }
@@ -116,13 +116,13 @@ class NodeChannel {
   /// the request is a release: that is then handed to the I/O loop. A release that follows a
   /// pending BLPOP is sent immediately, and the connection is half-closed to end the BLPOP.
   void ask(const QuorumLeasePtr& lease, Time now) {
-    auto request = lease->quorum.next(index_, now);
+    auto request = lease->quorum.take_request(index_, now);
     auto release = request.kind == Kind::release ? lease->release_of(request) : nullptr;
     if (!connection_) return node.deliver(std::move(release));
     const bool ends_wait = release && is_blocked();
     asked_.push_back({lease, std::move(request), std::move(release)});
     ++unsent_;
-    if (is_silent_) lease->quorum.silent(index_);
+    if (is_silent_) lease->quorum.on_overdue(index_);
     if (!ends_wait) return;
     (void)send();
     if (connection_) connection_->end_sending();
@@ -387,7 +387,7 @@ class NodeChannel {
     } catch (const Failure& refusal) {
       failure = refusal;
       failures_ = 2;  // a retry would get the same error
-      if (done.is_wanted) done.lease->quorum.failed(index_, done.request, true, now);
+      if (done.is_wanted) done.lease->quorum.on_failure(index_, done.request, true, now);
     }
   }
   /// Parses the replies to the request `done`. Returns the result of its SET or script, and the
@@ -452,7 +452,7 @@ class NodeChannel {
       return fail({errc::timed_out, "no answer within the timeout", Failure::Kind::transient});
     if (was_silent) return;
     for (const auto& each : asked_) {
-      if (each.is_wanted) each.lease->quorum.silent(index_);
+      if (each.is_wanted) each.lease->quorum.on_overdue(index_);
     }
   }
   /// Fails all pending requests, and closes the connection.
@@ -469,7 +469,7 @@ class NodeChannel {
     ++failures_;
     const auto now = Time::clock::now();
     for (const auto& each : failed) {
-      if (each.is_wanted) each.lease->quorum.failed(index_, each.request, false, now);
+      if (each.is_wanted) each.lease->quorum.on_failure(index_, each.request, false, now);
     }
   }
   /// Stops waiting for the requests in `all`. Hands their unsent releases to the I/O loop.

@@ -72,77 +72,81 @@ struct NodeView {
   };
 
   Time::duration min_round_trip{};          // the node's shortest round-trip time
-  Time asked_at = Time::min();              // when the latest write request was sent
-  milliseconds asked_lease{};               // the lease that the latest write requested
+  Time write_sent_at = Time::min();         // when the latest write request was sent
+  milliseconds requested_lease{};           // the lease that the latest write requested
   std::vector<Abandoned> ids_to_release{};  // abandoned ids whose release has not been sent yet
 
   /// The id of the latest SET on this node. Each SET has its own id, so a key that is found with
   /// this id has existed continuously since its grant.
   std::string id{};
   /// The time at which the grant was received.
-  Time since{};
+  Time granted_at{};
   /// The send time of the latest request that created or found the key.
-  Time confirmed{};
+  Time confirmed_at{};
   /// The time until which the key is guaranteed not to expire.
   Time certain_until{};
   /// The shortest lease among the extensions that got no reply and may still run. It caps what
   /// later extensions guarantee. It is milliseconds::max() if there are none.
   milliseconds shortest_in_doubt = milliseconds::max();
 
-  std::string holder{};  // the other id that was found on the node; empty if none was
-  Time free_at{};        // when the lease of `holder` expires, unless it is renewed
-  Time retry_at{};       // the earliest time for the next request
-  milliseconds pause{};  // the current back-off, from which `retry_at` was computed
+  std::string other_id{};      // the other id that was found on the node; empty if none was
+  Time other_id_expires_at{};  // when the lease of `other_id` expires, unless it is renewed
+  Time retry_at{};             // the earliest time for the next request
+  milliseconds backoff{};      // the current back-off, from which `retry_at` was computed
 
   /// The time at which the latest BLPOP request failed.
-  Time wait_failed_at{};
+  Time blpop_failed_at{};
 
   /// The number of consecutive grants or extensions with at most a third of the lease left when
   /// their reply arrived.
   unsigned late_grants = 0;
   /// The result of the latest request. Empty if there is none yet, or the request failed.
   std::optional<ScriptResult> last_result{};
-  Reachability link = Reachability::open;
-  Read read = Read::none;
+  Reachability reachability = Reachability::open;
+  Read read_state = Read::none;
   /// The write request that awaits its reply, or Kind::none.
-  Kind asked = Kind::none;
+  Kind pending_write = Kind::none;
   /// Whether the connection has just been opened, so that the round-trip time is not yet based on
   /// replies.
   bool is_newly_connected = false;
   /// Whether the reply is overdue. It still counts when it arrives, but does not delay a decision
   /// that the other nodes can make.
-  bool is_silent = false;
+  bool is_overdue = false;
   /// Whether the node has granted the key to `id`, and no later reply has shown it to be gone.
   bool has_key = false;
   /// Whether the key was granted as a claim, and has not been extended to the full lease yet.
   bool is_claim = false;
   /// Whether another id was found after this acquisition had the key.
-  bool was_taken = false;
+  bool was_replaced = false;
   /// is_released is true if the node has replied to the release. may_be_released is true if an
   /// earlier release got no reply, so that a missing key is not a loss.
   bool is_released = false, may_be_released = false;
   /// Whether to retry the SET although the node has another holder.
-  bool is_due = false;
+  bool must_retry_set = false;
   /// Whether the node replied to the BLPOP request with an error, so that a waiter cannot queue
   /// there.
-  bool refuses_waits = false;
+  bool refuses_blpop = false;
   /// Whether an abandoned id of this acquisition may still be on the node.
-  bool is_in_doubt = false;
+  bool may_have_abandoned_id = false;
 
   /// Returns whether the node is reachable, and has no overdue reply.
-  [[nodiscard]] bool works() const noexcept { return link == Reachability::open && !is_silent; }
+  [[nodiscard]] bool is_responsive() const noexcept {
+    return reachability == Reachability::open && !is_overdue;
+  }
   /// Returns whether a connection is being opened, and is not overdue.
   [[nodiscard]] bool connects_soon() const noexcept {
-    return link == Reachability::connecting && !is_silent;
+    return reachability == Reachability::connecting && !is_overdue;
   }
-  [[nodiscard]] bool is_expected_soon() const noexcept { return works() || connects_soon(); }
+  [[nodiscard]] bool is_expected_soon() const noexcept {
+    return is_responsive() || connects_soon();
+  }
   /// Returns whether a waiter knows who has the key: the waiter itself, another id, or nobody.
-  [[nodiscard]] bool is_known() const noexcept {
-    return has_key || !holder.empty() || read == Read::received;
+  [[nodiscard]] bool is_holder_known() const noexcept {
+    return has_key || !other_id.empty() || read_state == Read::received;
   }
   /// Returns whether a SET is in flight, so that the node may grant the key or may have granted it.
-  [[nodiscard]] bool may_grant() const noexcept {
-    return asked == Kind::take || asked == Kind::queue;
+  [[nodiscard]] bool is_set_pending() const noexcept {
+    return pending_write == Kind::take || pending_write == Kind::queue;
   }
 };
 

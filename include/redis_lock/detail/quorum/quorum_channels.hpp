@@ -44,26 +44,26 @@ class QuorumChannels : Pinned {
     auto due = never;
     for (bool has_changed = true; std::exchange(has_changed, false);) {
       quorum.advance(now);
-      due = quorum.next_check();
+      due = quorum.next_advance_at();
       for (std::size_t i = 0; i < size_; ++i) {
         const auto& node = quorum.nodes()[i];
-        auto next = quorum.due(i);
+        auto next = quorum.next_request_at(i);
         auto* channel = &channels_[i];
-        for (; next <= now; next = quorum.due(i)) {
+        for (; next <= now; next = quorum.next_request_at(i)) {
           const bool is_blocked =
-              node.asked == NodeRequest::Kind::queue && node.ids_to_release.empty();
+              node.pending_write == NodeRequest::Kind::queue && node.ids_to_release.empty();
           channel = is_blocked ? &channel_beside_wait(i) : &channels_[i];
           if (node.ids_to_release.empty()) {
             const auto link = channel->connect(now);
-            has_changed = has_changed || link != node.link;
+            has_changed = has_changed || link != node.reachability;
             const bool is_new = quorum.phase() == QuorumState::Phase::acquiring;
-            quorum.set_link(
+            quorum.set_reachability(
                 i, link,
                 is_new ? channel->node.health().round_trips.shortest() : node.min_round_trip);
             if (link != NodeView::Reachability::open) break;
           }
           channel->ask(lease, now);
-          has_changed = has_changed || node.is_silent;
+          has_changed = has_changed || node.is_overdue;
         }
         due = std::min(due, std::max(next, channel->connects_at()));
       }
@@ -76,11 +76,11 @@ class QuorumChannels : Pinned {
   [[nodiscard]] std::optional<Time> release(const QuorumLeasePtr& lease, Time now) try {
     const auto due = serve(lease, now);
     const auto& quorum = lease->quorum;
-    if (!lease->is_lost() && !quorum.verdict()) {
-      if (quorum.is_hopeless()) throw_unless_better(lease.get(), lease->release_by);
+    if (!lease->is_lost() && !quorum.majority_result()) {
+      if (quorum.needs_failed_nodes()) throw_unless_better(lease.get(), lease->release_by);
       return due;
     }
-    const auto until = std::max(lease->is_lost() ? Time::min() : quorum.lingers_until(),
+    const auto until = std::max(lease->is_lost() ? Time::min() : quorum.awaits_first_key_until(),
                                 awaits_connections_until(*lease, now));
     if (now < until) return std::min(due, until);
     abandon(lease);
@@ -95,7 +95,8 @@ class QuorumChannels : Pinned {
   void abandon(const QuorumLeasePtr& lease, bool is_over = true) {
     const auto& quorum = lease->quorum;
     for (std::size_t i = 0; i < size_; ++i) {
-      while (is_over ? quorum.due(i) != never : !quorum.nodes()[i].ids_to_release.empty())
+      while (is_over ? quorum.next_request_at(i) != never
+                     : !quorum.nodes()[i].ids_to_release.empty())
         channels_[i].ask(lease, Time::clock::now());
     }
   }
@@ -220,8 +221,8 @@ class QuorumChannels : Pinned {
   [[nodiscard]] Time awaits_connections_until(const QuorumLease& lease, Time now) const {
     auto until = Time::min();
     for (std::size_t i = 0; i < size_; ++i) {
-      if (lease.quorum.nodes()[i].link != NodeView::Reachability::connecting ||
-          lease.quorum.due(i) == never)
+      if (lease.quorum.nodes()[i].reachability != NodeView::Reachability::connecting ||
+          lease.quorum.next_request_at(i) == never)
         continue;
       const auto end = lease.released_at + channels_[i].time_to_connect();
       if (now >= end) channels_[i].give_up_waiting();

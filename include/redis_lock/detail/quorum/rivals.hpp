@@ -40,34 +40,36 @@ struct WaiterMemory {
 /// that has no leftover. The arbiter's queue is the order in which waiters get the lock.
 class Rivals {
  public:
-  /// Creates a view of `nodes`, whose note_suspects() updates `suspects`. The arguments must
+  /// Creates a view of `nodes`, whose update_suspects() updates `suspects`. The arguments must
   /// outlive the view.
   Rivals(const std::vector<NodeView>& nodes, std::vector<Suspect>& suspects) noexcept
       : nodes_(nodes), suspects_(suspects) {}
 
   /// Returns the index of the arbiter, or no_node if there is none.
   [[nodiscard]] std::size_t arbiter() const noexcept {
-    return first([this](std::size_t i) { return nodes_[i].is_known() && can_queue_at(i); });
+    return first([this](std::size_t i) { return nodes_[i].is_holder_known() && can_queue_at(i); });
   }
   /// Returns whether a rival has the key on node `i`. Returns false if `i` is no_node.
   [[nodiscard]] bool has_key(std::size_t i) const noexcept {
-    return i != no_node && !nodes_[i].holder.empty();
+    return i != no_node && !nodes_[i].other_id.empty();
   }
   /// Returns the number of nodes on which the rival `acquisition` has the key.
-  [[nodiscard]] std::size_t keys_of(std::string_view acquisition) const {
+  [[nodiscard]] std::size_t count_keys_of(std::string_view acquisition) const {
     return count([&](std::size_t i) { return has_key(i) && rival_at(i) == acquisition; });
   }
   /// Returns whether the waiter knows its rivals well enough to choose a queue. Returns true if no
   /// rival has been found, if no further reply is expected soon, if a rival has a majority, or if
   /// all keys found belong to the rival on the arbiter.
-  [[nodiscard]] bool are_known() const {
+  [[nodiscard]] bool can_choose_queue() const {
     const auto is_expected = [this](std::size_t i) {
-      return !nodes_[i].is_known() && nodes_[i].is_expected_soon();
+      return !nodes_[i].is_holder_known() && nodes_[i].is_expected_soon();
     };
     const auto taken = count([this](std::size_t i) { return has_key(i); });
     if (taken == 0 || count(is_expected) == 0) return true;
-    const auto has_majority = [this](std::size_t i) { return count_keys(i) > nodes_.size() / 2; };
-    return first(has_majority) != no_node || count_keys(arbiter()) == taken;
+    const auto has_majority = [this](std::size_t i) {
+      return count_keys_of_rival_at(i) > nodes_.size() / 2;
+    };
+    return first(has_majority) != no_node || count_keys_of_rival_at(arbiter()) == taken;
   }
 
   /// Returns the first node of the rival that most likely holds the lock, or no_node if no rival
@@ -75,22 +77,24 @@ class Rivals {
   [[nodiscard]] std::size_t holder_node() const {
     auto best = no_node;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
-      if (can_queue_at(i) && may_hold(i) && count_keys(i) > count_keys(best)) best = i;
+      if (can_queue_at(i) && may_have_majority(i) &&
+          count_keys_of_rival_at(i) > count_keys_of_rival_at(best))
+        best = i;
     }
     return best;
   }
   /// Returns the index of the first node that permits BLPOP and on which a rival has the key, or
   /// no_node if there is none. Chooses a node with a leftover only if no other node qualifies.
-  [[nodiscard]] std::size_t first_taken() const noexcept {
+  [[nodiscard]] std::size_t first_node_with_key() const noexcept {
     const auto node = first([this](std::size_t i) { return has_key(i) && can_queue_at(i); });
     if (node != no_node) return node;
-    return first([this](std::size_t i) { return has_key(i) && !nodes_[i].refuses_waits; });
+    return first([this](std::size_t i) { return has_key(i) && !nodes_[i].refuses_blpop; });
   }
   /// Returns the node at which a release will wake a waiter, or no_node if there is none. A waiter
   /// does not queue at a node that the holder lacks, so that the holder can join that node.
   [[nodiscard]] std::size_t queue_node() const {
     const auto node = holder_node();
-    return node != no_node ? node : first_taken();
+    return node != no_node ? node : first_node_with_key();
   }
 
   /// Returns whether a node seems to have granted a claim (the key with a short lease) to a waiter
@@ -98,18 +102,18 @@ class Rivals {
   /// less.
   [[nodiscard]] bool have_fresh_claim(Time now) const {
     const auto is_fresh_claim = [&](std::size_t i) {
-      const auto left = time_until(nodes_[i].free_at, now);
+      const auto left = time_until(nodes_[i].other_id_expires_at, now);
       return has_key(i) && left <= timing::claim && left > timing::claim - timing::longest_hand_off;
     };
     return first(is_fresh_claim) != no_node;
   }
 
-  /// Returns whether note_suspects() has recorded the id that is now on node `i` as a suspect.
+  /// Returns whether update_suspects() has recorded the id that is now on node `i` as a suspect.
   [[nodiscard]] bool is_suspect(std::size_t i) const noexcept {
-    return has_key(i) && !suspects_.empty() && suspects_[i].id == nodes_[i].holder;
+    return has_key(i) && !suspects_.empty() && suspects_[i].id == nodes_[i].other_id;
   }
   /// Returns whether the id on node `i` has stayed without a majority long enough to count as a
-  /// leftover: see note_suspects().
+  /// leftover: see update_suspects().
   [[nodiscard]] bool is_leftover(std::size_t i) const noexcept {
     return is_suspect(i) && suspects_[i].is_leftover;
   }
@@ -124,18 +128,18 @@ class Rivals {
   ///
   /// Returns the earliest time at which a new read could turn a suspect into a leftover, or `never`
   /// if no suspect is waiting for that time.
-  Time note_suspects(Time asked_at, Time now) {
+  Time update_suspects(Time asked_at, Time now) {
     auto read_at = never;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
-      if (is_suspect(i) && count_keys(i) > nodes_.size() / 2) suspects_[i] = {};
-      if (!has_key(i) || may_hold(i) || is_leftover(i)) continue;
+      if (is_suspect(i) && count_keys_of_rival_at(i) > nodes_.size() / 2) suspects_[i] = {};
+      if (!has_key(i) || may_have_majority(i) || is_leftover(i)) continue;
       suspects_.resize(nodes_.size());
-      if (!is_suspect(i)) suspects_[i] = {nodes_[i].holder, now};
+      if (!is_suspect(i)) suspects_[i] = {nodes_[i].other_id, now};
       const auto old_at = suspects_[i].since + timing::leftover_age;
       if (asked_at < old_at) {
         read_at = std::min(read_at, old_at);
       } else {
-        suspects_[i].is_leftover = time_until(nodes_[i].free_at, now) > timing::claim;
+        suspects_[i].is_leftover = time_until(nodes_[i].other_id_expires_at, now) > timing::claim;
       }
     }
     return read_at;
@@ -162,24 +166,24 @@ class Rivals {
   /// without its last four digits. A placeholder of Options::min_hold counts as the id that left
   /// it. Returns an empty text if the node has no other id.
   [[nodiscard]] std::string_view rival_at(std::size_t i) const {
-    std::string_view id = nodes_[i].holder;
+    std::string_view id = nodes_[i].other_id;
     if (is_placeholder(id)) id.remove_suffix(placeholder_suffix.size());
     return acquisition_of(id);
   }
   /// Returns the number of nodes on which the rival of node `i` has the key. Returns 0 if node `i`
   /// has no rival, or if `i` is no_node.
-  [[nodiscard]] std::size_t count_keys(std::size_t i) const {
-    return has_key(i) ? keys_of(rival_at(i)) : 0;
+  [[nodiscard]] std::size_t count_keys_of_rival_at(std::size_t i) const {
+    return has_key(i) ? count_keys_of(rival_at(i)) : 0;
   }
   /// Returns whether the rival of node `i` would have a majority if it also had the key on all
   /// nodes whose state is unknown. Returns false if node `i` has no rival.
-  [[nodiscard]] bool may_hold(std::size_t i) const {
-    const auto is_unknown = [this](std::size_t each) { return !nodes_[each].is_known(); };
-    return has_key(i) && count_keys(i) + count(is_unknown) > nodes_.size() / 2;
+  [[nodiscard]] bool may_have_majority(std::size_t i) const {
+    const auto is_unknown = [this](std::size_t each) { return !nodes_[each].is_holder_known(); };
+    return has_key(i) && count_keys_of_rival_at(i) + count(is_unknown) > nodes_.size() / 2;
   }
   /// Returns whether a waiter may queue at node `i`: the node permits BLPOP, and has no leftover.
   [[nodiscard]] bool can_queue_at(std::size_t i) const noexcept {
-    return !nodes_[i].refuses_waits && !is_leftover(i);
+    return !nodes_[i].refuses_blpop && !is_leftover(i);
   }
 
   const std::vector<NodeView>& nodes_;
