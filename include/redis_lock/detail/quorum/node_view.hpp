@@ -144,6 +144,7 @@ struct NodeView {
   [[nodiscard]] bool is_holder_known() const noexcept {
     return has_key || !other_id.empty() || read_state == Read::received;
   }
+  [[nodiscard]] bool is_blpop_pending() const noexcept { return pending_write == Kind::queue; }
   /// Returns whether a SET is in flight, so that the node may grant the key or may have granted it.
   [[nodiscard]] bool is_set_pending() const noexcept {
     return pending_write == Kind::take || pending_write == Kind::queue;

@@ -50,8 +50,7 @@ class QuorumChannels : Pinned {
         auto next = quorum.next_request_at(i);
         auto* channel = &channels_[i];
         for (; next <= now; next = quorum.next_request_at(i)) {
-          const bool is_blocked =
-              node.pending_write == NodeRequest::Kind::queue && node.ids_to_release.empty();
+          const bool is_blocked = node.is_blpop_pending() && node.ids_to_release.empty();
           channel = is_blocked ? &channel_beside_wait(i) : &channels_[i];
           if (node.ids_to_release.empty()) {
             const auto link = channel->connect(now);
