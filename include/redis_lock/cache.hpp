@@ -6,6 +6,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <type_traits>
 #include <utility>
 
 #include <redis_lock/client.hpp>
@@ -40,11 +41,28 @@ struct CacheTerms {
   /// What to do when Redis is unreachable: after an operation has tried for Endpoint::retry_for, or
   /// for max_wait if that is less. Default: fail.
   WhenAway when_away = WhenAway::fail;
-  /// The age at which a value is refreshed: one caller computes it again, while the others get the
-  /// old value immediately. If create() fails then, the old value stays until it expires, and
-  /// Options::on_error receives errc::refresh_failed. Requires a finite time to live. The default,
-  /// no_expiry, disables refreshing.
+  /// The age at which a value is refreshed, like with refresh_before. Redis knows only the time
+  /// that a value has left, so all callers must pass the same `ttl`, which must be finite. If
+  /// lifetimes vary, use refresh_before instead. The default, no_expiry, disables this rule.
   std::chrono::milliseconds refresh_after = no_expiry;
+  /// The remaining lifetime at which a value is refreshed: one caller computes it again, while the
+  /// others get the old value immediately. The default, 0, disables this rule. If refresh_after is
+  /// set too, whichever comes first applies.
+  ///
+  /// If create() fails then, the old value stays until it expires, and Options::on_error receives
+  /// errc::refresh_failed. The value's lock then stays held for a second, so that no process tries
+  /// again sooner. The same pause follows if the new value cannot be stored, or is due for a
+  /// refresh itself. The pause ends early when the value expires.
+  std::chrono::milliseconds refresh_before{0};
+};
+
+/// A computed value with a lifetime of its own, for Cache::get_or_create(). An aggregate.
+struct CacheEntry {
+  /// The value, which may have any bytes.
+  std::string value{};
+  /// How long the value stays in Redis, counted from when it is stored. It must be positive. With
+  /// no_expiry, the value stays until it is erased.
+  std::chrono::milliseconds ttl{0};
 };
 
 /// Cache in Redis for values that are expensive to compute: one caller computes a value, while the
@@ -135,24 +153,43 @@ class Cache {
   /// Throws std::system_error with resource_deadlock_would_occur if create() needs this value
   /// itself. Throws std::invalid_argument, before any I/O, in these cases:
   /// - `ttl` or CacheTerms::refresh_after is not positive;
-  /// - CacheTerms::refresh_after is set, but `ttl` is no_expiry;
+  /// - CacheTerms::refresh_before is negative, or is not less than `ttl`;
+  /// - CacheTerms::refresh_after or CacheTerms::refresh_before is set, but `ttl` is no_expiry;
   /// - Options::min_hold is set;
   /// - with these prefixes, the key of the value could collide with a key of a value's lock.
   template <class Create>
   std::string get_or_create(const std::string& key, std::chrono::milliseconds ttl, Create&& create,
                             Options options = {}, const CacheTerms& terms = {}) {
-    const auto call = [&](Lock& lock) -> std::string {
+    const auto call = [&](Lock& lock) -> CacheEntry {
+      return {detail::invoke_with(std::forward<Create>(create), lock), ttl};
+    };
+    return find_or_create(key, ttl, detail::FunctionRef<CacheEntry(Lock&)>{call},
+                          std::move(options), terms);
+  }
+
+  /// Returns the value like the overload with a `ttl`, but `create()` returns a CacheEntry, and so
+  /// chooses the lifetime. Use it for values that come with an expiry, such as access tokens.
+  ///
+  /// An entry whose `ttl` is not positive counts as if create() had thrown std::invalid_argument.
+  /// Throws std::invalid_argument before any I/O if CacheTerms::refresh_after is set: use
+  /// CacheTerms::refresh_before instead.
+  template <class Create,
+            class = std::enable_if_t<!std::is_convertible_v<Create, std::chrono::milliseconds>>>
+  std::string get_or_create(const std::string& key, Create&& create, Options options = {},
+                            const CacheTerms& terms = {}) {
+    const auto call = [&](Lock& lock) -> CacheEntry {
       return detail::invoke_with(std::forward<Create>(create), lock);
     };
-    return find_or_create(key, ttl, detail::FunctionRef<std::string(Lock&)>{call},
+    return find_or_create(key, std::nullopt, detail::FunctionRef<CacheEntry(Lock&)>{call},
                           std::move(options), terms);
   }
 
  private:
   void invalidate_by(const std::string& key, const detail::FunctionRef<void()>& change,
                      Options options);
-  [[nodiscard]] std::string find_or_create(const std::string& key, std::chrono::milliseconds ttl,
-                                           const detail::FunctionRef<std::string(Lock&)>& create,
+  [[nodiscard]] std::string find_or_create(const std::string& key,
+                                           std::optional<std::chrono::milliseconds> fixed_ttl,
+                                           const detail::FunctionRef<CacheEntry(Lock&)>& create,
                                            Options options, const CacheTerms& terms);
 
   Client client_;

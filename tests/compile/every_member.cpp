@@ -184,6 +184,19 @@ std::string cached(const redis_lock::Client& client) {
                             : other.get_or_create("key", 1min, [] { return std::string("value"); });
 }
 
+std::string cached_with_own_lifetime(redis_lock::Cache& cache) {
+  redis_lock::CacheTerms terms;
+  terms.refresh_before = 1s;
+  const auto create = [] {
+    redis_lock::CacheEntry entry;
+    entry.value = "value";
+    entry.ttl = 1min;
+    return entry;
+  };
+  return cache.get_or_create("key", create) + cache.get_or_create("key", create, {}) +
+         cache.get_or_create("key", create, options(), terms);
+}
+
 bool called_once(const redis_lock::Client& client) {
   const auto f = [] {};
   return redis_lock::call_once(client, "name", 1min, f) ||

@@ -17,7 +17,8 @@ tests, tag_file, xml_folder = map(pathlib.Path, sys.argv[1:])
 # Programs rely on the order of these members: a new one goes to the end.
 AGGREGATES = """
 Address: host port;
-CacheTerms: max_wait when_away refresh_after;
+CacheEntry: value ttl;
+CacheTerms: max_wait when_away refresh_after refresh_before;
 Credentials: username password;
 EndedWait: kind name duration error message;
 Endpoint: host port unix_socket sentinel cluster tls username password database client_name connect_timeout

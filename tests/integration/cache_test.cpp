@@ -12,6 +12,7 @@ namespace redis_lock_test {
 namespace {
 
 using redis_lock::Cache;
+using redis_lock::CacheEntry;
 
 class CacheOnRedis : public OnRedis {
  protected:
@@ -169,6 +170,38 @@ TEST(CacheArguments, OfARefreshAreChecked) {
   EXPECT_THAT(complaint(60s, 1s), HasSubstr("/nowhere"));
 }
 
+TEST(CacheArguments, OfARefreshBeforeExpiryAreChecked) {
+  Cache cache{Client{"unix:///nowhere?retry_for=0"}};
+  redis_lock::CacheTerms terms;
+  const auto complaint = [&](milliseconds ttl, milliseconds refresh_before) {
+    terms.refresh_before = refresh_before;
+    const auto create = [] { return ""; };
+    return message_of([&] { return cache.get_or_create("a", ttl, create, {}, terms); });
+  };
+  EXPECT_THAT(complaint(60s, -1ms), HasSubstr("refresh_before must not be negative"));
+  EXPECT_THAT(complaint(60s, 60s), HasSubstr("refresh_before must be less than the ttl"));
+  EXPECT_THAT(complaint(redis_lock::no_expiry, 1s), HasSubstr("refresh_before needs a ttl"));
+  EXPECT_THAT(complaint(60s, 59s), HasSubstr("/nowhere"));
+  terms.refresh_after = 1s;
+  const auto create = [] { return CacheEntry{"", 60s}; };
+  EXPECT_THAT(message_of([&] { return cache.get_or_create("a", create, {}, terms); }),
+              HasSubstr("use refresh_before"));
+}
+
+TEST_F(CacheCreation, MayChooseTheLifetime) {
+  const auto get = [&](milliseconds ttl) {
+    return cache.get_or_create(name, [&](Lock& lock) { return CacheEntry{lock.name(), ttl}; });
+  };
+  EXPECT_THAT(message_of<std::invalid_argument>([&] { return get(0s); }), HasSubstr("CacheEntry"));
+  EXPECT_EQ(cache.get(name), std::nullopt);
+  EXPECT_EQ(get(1h), "cache:" + name);
+  EXPECT_EQ(get(1s), "cache:" + name);
+  EXPECT_THAT(redis.integer("PTTL", "cache:" + name), AllOf(Gt(3'000'000), Le(3'600'000)));
+  cache.erase(name);
+  get(redis_lock::no_expiry);
+  EXPECT_EQ(redis.integer("PTTL", "cache:" + name), -1);
+}
+
 TEST_F(CacheCreation, MayAskTheLock) {
   const auto create = [&](Lock& lock) {
     EXPECT_TRUE(lock.owns_lock());
@@ -235,7 +268,58 @@ TEST_F(CacheRefresh, ThatFailsKeepsTheOldValue) {
   ASSERT_EQ(reported.size(), 1U);
   EXPECT_EQ(reported.values()[0].code(), errc::refresh_failed);
   EXPECT_THAT(reported.values()[0].what(), HasSubstr("no report today"));
-  EXPECT_EQ(get_or_create([] { return "new"; }), "new") << "the next caller tries again";
+  EXPECT_TRUE(eventually([&] { return get_or_create([] { return "new"; }) == "new"; }));
+  EXPECT_FALSE(cache.lock(name).locked()) << "no pause follows a success";
+}
+
+TEST_F(CacheRefresh, GoesByTheRemainingLifetimeIfLifetimesVary) {
+  terms = {};
+  const auto get = [&](milliseconds refresh_before, const char* value) {
+    terms.refresh_before = refresh_before;
+    const auto create = [&] { return CacheEntry{value, 1h}; };
+    return cache.get_or_create(name, create, options, terms);
+  };
+  EXPECT_EQ(get(5s, "too early"), "old");
+  EXPECT_EQ(get(50s, "new"), "new");
+  EXPECT_EQ(get(50s, "too early"), "new");
+  redis.command("PERSIST", "cache:" + name);
+  EXPECT_EQ(get(2h, "it never expires"), "new");
+}
+
+TEST_F(CacheRefresh, FollowsTheEarlierOfTwoRules) {
+  terms.refresh_before = 1s;
+  EXPECT_EQ(get_or_create([] { return "by its age"; }), "by its age");
+  redis.command("PEXPIRE", "cache:" + name, 45'000);
+  terms.refresh_after = 59s;
+  terms.refresh_before = 50s;
+  EXPECT_EQ(get_or_create([] { return "by what is left"; }), "by what is left");
+}
+
+TEST_F(CacheRefresh, PausesInAllProcessesWhileTheValueStaysDue) {
+  terms = {};
+  terms.refresh_before = 50s;
+  const std::function<CacheEntry()> fails = []() -> CacheEntry { throw std::runtime_error(""); };
+  const std::function<CacheEntry()> is_due_itself = [] { return CacheEntry{"brief", 45s}; };
+  for (const auto& create : {fails, is_due_itself}) {
+    cache.lock(name).reset();
+    std::vector<steady_clock::time_point> calls;
+    const auto recorded = [&] {
+      calls.push_back(steady_clock::now());
+      return create();
+    };
+    ASSERT_TRUE(eventually([&] {
+      Cache{Client{test_uri()}}.get_or_create(name, recorded, options, terms);
+      return calls.size() == 2;
+    }));
+    EXPECT_GE(calls[1] - calls[0], 1s - clock_error);
+  }
+}
+
+TEST_F(CacheRefresh, PausesNoLongerThanTheValueLives) {
+  const auto fail = []() -> std::string { throw std::runtime_error("no report today"); };
+  redis.command("PEXPIRE", "cache:" + name, 400);
+  (void)message_of([&] { return get_or_create(fail); });  // throws if the value has expired already
+  EXPECT_LT(redis.integer("PTTL", "lock:cache:" + name), 900);
 }
 
 /// Callers that wait for one value.
@@ -478,6 +562,18 @@ TEST_F(CacheInTrouble, WithoutMemoryStillReturnsTheValue) {
   EXPECT_THAT(complaints, HasSubstr("OOM command not allowed"));
   EXPECT_EQ(cache.get("key"), std::nullopt);
   EXPECT_FALSE(redis.exists(key)) << "the lock is freed";
+}
+
+TEST_F(CacheInTrouble, PausesAfterARefreshThatIsNotStored) {
+  redis.command("SET", "cache:key", "old", "PX", 45'000);
+  redis_lock::CacheTerms terms;
+  terms.refresh_before = 50s;
+  const Stopwatch watch;
+  EXPECT_EQ(get_or_create([this] { redis.command("CONFIG", "SET", "maxmemory", "1"); }, terms),
+            "fresh");
+  redis.command("CONFIG", "SET", "maxmemory", "0");
+  EXPECT_TRUE(eventually([&] { return get_or_create([] {}, terms) == "fresh"; }));
+  EXPECT_GE(watch.elapsed(), 1s - clock_error);
 }
 
 TEST_F(CacheInTrouble, CountsAFailedOperation) {

@@ -2,6 +2,7 @@
 
 // Definitions of cache.hpp.
 
+#include <algorithm>
 #include <chrono>
 #include <cstdint>
 #include <exception>
@@ -108,18 +109,42 @@ class ComputeScope : Pinned {
   });
 }
 
-REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::find(milliseconds ttl, milliseconds refresh_after,
+/// How long no process refreshes a value after a refresh that has left it due for another one.
+inline constexpr milliseconds refresh_pause{1000};
+
+/// Returns the remaining lifetime at which `terms` ask for a refresh, or 0 if they ask for none.
+/// `fixed_ttl` is the lifetime of every value, or nothing if create() chooses the lifetime. Throws
+/// std::invalid_argument if these settings are invalid.
+[[nodiscard]] inline milliseconds refresh_threshold(const CacheTerms& terms,
+                                                    std::optional<milliseconds> fixed_ttl) {
+  constexpr auto zero = milliseconds::zero();
+  const auto ttl = fixed_ttl.value_or(no_expiry);
+  require(ttl > zero, "ttl must be positive");
+  require(terms.refresh_after > zero, "refresh_after must be positive");
+  require(terms.refresh_before >= zero, "refresh_before must not be negative");
+  require(terms.refresh_before < ttl, "refresh_before must be less than the ttl");
+  require(terms.refresh_before == zero || fixed_ttl != no_expiry,
+          "refresh_before needs a ttl that is not no_expiry");
+  if (terms.refresh_after == no_expiry) return terms.refresh_before;
+  require(fixed_ttl.has_value(),
+          "refresh_after needs one ttl for all callers: with a CacheEntry, use refresh_before");
+  require(ttl != no_expiry, "refresh_after needs a ttl that is not no_expiry");
+  return std::max(terms.refresh_before, ttl - terms.refresh_after);
+}
+
+REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::find(milliseconds refresh_before,
                                                        const Deadline& retry_deadline,
                                                        Cancellation* cancellation) {
   Commands commands;
   commands.add({"GET", name()}).expect_data();
-  if (refresh_after != no_expiry) commands.add({"PTTL", name()});
+  if (refresh_before > milliseconds::zero()) commands.add({"PTTL", name()});
+  const auto sent = Time::clock::now();
   const auto replies = run_value_commands(state().backend().client(), "get", name(), commands,
                                           retry_deadline, cancellation);
   Found found{string_of(replies.front(), "GET")};
   if (replies.size() == 1) return found;
   const milliseconds left{integer_of(replies.back(), "PTTL")};
-  found.needs_refresh = left >= left.zero() && ttl - left >= refresh_after;
+  if (left >= left.zero() && left <= refresh_before) found.refresh_by = after(sent, left);
   return found;
 }
 
@@ -152,7 +177,7 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
   const auto wait_at_server = [&] {
     if (shares_slot_with_value()) return acquire(deadline, deadline, &value);
     const bool is_acquired = acquire(deadline, deadline, nullptr);
-    value = find(no_expiry, no_expiry, deadline).value;
+    value = find(milliseconds::zero(), deadline).value;
     return is_acquired;
   };
   // A callback may be running on behalf of the caller at the front of the queue. If the callback
@@ -240,6 +265,10 @@ REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds
       {std::string(value), expire, lease ? lease->signal_expire : "1"}, &idempotent_script);
 }
 
+REDIS_LOCK_DEFINITION void ValueLock::keep_after_unlock(Time time) {
+  if (const auto lease = state().current()) lease->kept_until = time;
+}
+
 }  // namespace detail
 
 REDIS_LOCK_DEFINITION std::optional<std::string> Cache::get(const std::string& key) {
@@ -312,14 +341,10 @@ REDIS_LOCK_NOT_ANALYSED REDIS_LOCK_DEFINITION void Cache::invalidate_by(
 }
 
 REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
-    const std::string& key, std::chrono::milliseconds ttl,
-    const detail::FunctionRef<std::string(Lock&)>& create, Options options,
+    const std::string& key, std::optional<std::chrono::milliseconds> fixed_ttl,
+    const detail::FunctionRef<CacheEntry(Lock&)>& create, Options options,
     const CacheTerms& terms) {
-  detail::require(ttl > ttl.zero(), "ttl must be positive");
-  detail::require(terms.refresh_after > terms.refresh_after.zero(),
-                  "refresh_after must be positive");
-  detail::require(terms.refresh_after == no_expiry || ttl != no_expiry,
-                  "refresh_after needs a ttl that is not no_expiry");
+  const auto refresh_before = detail::refresh_threshold(terms, fixed_ttl);
   const auto name = prefix_ + key;
   detail::check_guard(name, prefix_, options);
 
@@ -330,15 +355,15 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   Cache copy = *this;  // exit() may destroy a static Cache while this thread waits for the lock
   const bool is_guarded = mutex.shares_slot_with_value();
   detail::ValueLock::Found found;
-  const auto find_now = [&] { found = mutex.find(ttl, terms.refresh_after, deadline); };
+  const auto find_now = [&] { found = mutex.find(refresh_before, deadline); };
   bool is_acquired = false;
   try {
     (void)mutex.run_as_part_of_wait(detail::FunctionRef<void()>{find_now});
     if (!found.value) {
       is_acquired = mutex.await_value(asked, deadline, found.value);
-      found.needs_refresh = false;  // a value found now was just computed by another caller
+      found.refresh_by.reset();  // a value found now was just computed by another caller
     }
-    if (found.value && !found.needs_refresh) return *std::move(found.value);
+    if (found.value && !found.refresh_by) return *std::move(found.value);
   } catch (const Error& error) {
     if (terms.when_away == CacheTerms::WhenAway::fail) throw;
     detail::call_back(on_error, error);
@@ -346,7 +371,16 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
 
   const auto make = [&](bool stores) {
     if (!stores) mutex.refuse_if_computing("lock");  // the thread would wait for its own result
-    const auto compute = [&] { return mutex.compute(create); };
+    std::chrono::milliseconds ttl{};
+    const auto create_value = [&](Lock& lock) {
+      auto entry = create(lock);
+      detail::require(entry.ttl > ttl.zero(), "the ttl of a CacheEntry must be positive");
+      ttl = entry.ttl;
+      return std::move(entry.value);
+    };
+    const auto compute = [&] {
+      return mutex.compute(detail::FunctionRef<std::string(Lock&)>{create_value});
+    };
     const auto leads = [&] { return stores && mutex.owns_lock(); };
     const bool is_apart = terms.max_wait > terms.max_wait.zero();
     // Concurrent callers in this process share one computation, even with different Clients.
@@ -355,7 +389,9 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
         detail::FunctionRef<std::string()>{compute});
     if (!leads()) return value;
     try {
+      const auto expires_at = detail::after(detail::Time::clock::now(), ttl);
       is_guarded ? mutex.store(value, ttl) : copy.set(key, value, ttl);
+      found.refresh_by = ttl <= refresh_before ? std::optional{expires_at} : std::nullopt;
     } catch (const Error& error) {  // unlock() reports a loss
       if (error.code() != errc::lease_lost) detail::call_back(on_error, error);
     } catch (const std::exception& error) {  // out of memory
@@ -365,12 +401,26 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   };
   if (!found.value) return make(is_acquired);
 
+  // If the value still needs a refresh afterwards, every further call would run create() again.
+  // So the lock stays held for a while, but not so long that callers miss the value and must wait.
+  const auto pause_refreshes = [&] {
+    if (!found.refresh_by) return;
+    const auto pause_end = detail::Time::clock::now() + detail::refresh_pause;
+    mutex.keep_after_unlock(std::min(pause_end, *found.refresh_by));
+  };
   auto old = *std::move(found.value);
   try {
     const std::unique_lock guard{static_cast<Lock&>(mutex), std::try_to_lock};
     if (!guard) return old;
-    find_now();  // another caller may have just refreshed the value
-    return found.value && !found.needs_refresh ? *std::move(found.value) : make(true);
+    try {
+      find_now();  // another caller may have just refreshed the value
+      auto value = found.value && !found.refresh_by ? *std::move(found.value) : make(true);
+      pause_refreshes();
+      return value;
+    } catch (...) {
+      pause_refreshes();
+      throw;
+    }
   } catch (const std::exception& error) {
     detail::call_back(on_error, Error{errc::refresh_failed, error.what()});
   } catch (...) {

@@ -43,7 +43,7 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
   const auto retry_deadline = tries_once ? never : deadline;
   std::optional<std::string> marker;
   const auto read_value = [&] {
-    marker = find(no_expiry, no_expiry, retry_deadline, cancellation).value;
+    marker = find(milliseconds::zero(), retry_deadline, cancellation).value;
   };
   if (!run_as_part_of_wait(FunctionRef<void()>{read_value}, cancellation)) return Turn::busy;
   if (marker) return Turn::done;

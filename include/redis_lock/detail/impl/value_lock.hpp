@@ -26,16 +26,17 @@ class ValueLock : public Lock {
  public:
   using Lock::Lock;
 
-  /// The result of find(): the value, if it exists, and whether it is old enough to be refreshed.
+  /// The result of find().
   struct Found {
     std::optional<std::string> value{};
-    bool needs_refresh = false;
+    /// If the value is due for a refresh, a time shortly before it expires. Otherwise nothing.
+    std::optional<Time> refresh_by{};
   };
-  /// Reads the value. `ttl` is the time to live with which it was stored, from which its age is
-  /// derived. The value is due for a refresh if that age has reached `refresh_after`. If Redis is
-  /// unreachable, throws Error not much later than `retry_deadline` or the cancellation.
-  [[nodiscard]] Found find(std::chrono::milliseconds ttl, std::chrono::milliseconds refresh_after,
-                           const Deadline& retry_deadline, Cancellation* cancellation = nullptr);
+  /// Reads the value. It is due for a refresh if at most `refresh_before` of its lifetime is left,
+  /// unless `refresh_before` is 0. If Redis is unreachable, throws Error not much later than
+  /// `retry_deadline` or the cancellation.
+  [[nodiscard]] Found find(milliseconds refresh_before, const Deadline& retry_deadline,
+                           Cancellation* cancellation = nullptr);
   /// Returns whether one script can access both the value and this lock. That is false only if they
   /// are in different slots of a cluster.
   [[nodiscard]] bool shares_slot_with_value() const;
@@ -71,6 +72,9 @@ class ValueLock : public Lock {
   /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
   /// After a lost reply, sends the value again, for up to Endpoint::retry_for.
   void store(std::string_view value, std::chrono::milliseconds ttl);
+  /// Makes the coming unlock() leave the lock held in Redis until `time`, as Options::min_hold
+  /// does.
+  void keep_after_unlock(Time time);
 };
 
 /// The lock and the marker of one call_once(). The marker records that the function has run, and is
