@@ -144,6 +144,37 @@ TEST_P(RoleFairness, SignalOfAnyValueMakesAWaiterTryAgain) {
   EXPECT_TRUE(waiter.get());
 }
 
+TEST_P(RoleFairness, AnotherObjectDoesNotOvertakeAfterADeferredRelease) {
+  load_scripts();
+  Proxies proxies{servers};
+  const auto clients = proxies.clients("command_timeout=20s");
+  LockActor first{role, clients, name, deferred()}, next{role, clients, name, deferred()};
+  LockActor waiter{role, servers.clients(), name, leased_for(600s)};
+  first.acquire();
+  auto waits = waiter.start_try_for(patience);
+  ASSERT_TRUE(servers.are_waiting(1));
+  // The release and the next attempt reach Redis together.
+  auto& proxy = proxies.first();
+  proxy.hold(1);
+  const auto before = proxy.seen();
+  first.unlock();
+  auto tries = std::async(std::launch::async, [&] { return next.try_once(); });
+  ASSERT_TRUE(eventually([&] { return proxy.holds() && proxy.seen() >= before + 2; }));
+  proxy.deliver_held();
+  ASSERT_FALSE(tries.get());
+  EXPECT_TRUE(waits.get());
+}
+
+TEST_P(RoleFairness, ConfirmedDeferredReleaseCostsTheNextAcquisitionNoWait) {
+  const auto clients = servers.clients();
+  LockActor user{role, clients, name, deferred()};
+  user.acquire();
+  user.unlock();
+  ASSERT_TRUE(eventually([&] { return clients.front().stats().released == 1; }));
+  user.acquire();
+  EXPECT_EQ(servers.redis().calls()["blpop"], 0);
+}
+
 TEST_P(RoleFairness, WaiterWithDeadConnectionLeavesQueue) {
   Proxy proxy{servers.server().endpoint()};
   servers.block();

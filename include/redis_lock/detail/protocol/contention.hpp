@@ -21,6 +21,9 @@ struct Contention {
   /// The number of short waits in a row, each of which began after the previous one had ended. It
   /// stops at short_waits_when_hot.
   std::size_t short_waits = 0;
+  /// True if the Client has released the lock without waiting, and has not read the reply yet. That
+  /// release may be about to wake a waiter.
+  bool has_unconfirmed_release = false;
 
   /// Returns whether the lock is hot: the last short_waits_when_hot waits were all short. The next
   /// wait then asks for the full lease instead of a claim.
@@ -43,21 +46,31 @@ class ContentionTable {
  public:
   /// Returns what was stored for the lock, or no contention if nothing is known.
   [[nodiscard]] Contention find(std::size_t hash) const noexcept {
-    const auto entry = entries_[hash % entries_.size()].load(std::memory_order_relaxed);
-    if ((entry & ~value_mask) != (hash & ~value_mask)) return {};
-    return {(entry & 1U) != 0, (entry & value_mask) >> 1U};
+    const auto entry = entries_[hash % size].load(std::memory_order_relaxed);
+    const bool is_marked = release_marks_[hash % size].load(std::memory_order_relaxed) == hash;
+    if ((entry & ~value_mask) != (hash & ~value_mask)) return {false, 0, is_marked};
+    return {(entry & 1U) != 0, (entry & value_mask) >> 1U, is_marked};
   }
 
-  /// Stores the contention for the lock whose key has this hash. May replace the entry of another
-  /// lock. Writes nothing if find() already returns this value.
+  /// Stores `was_held` and `short_waits` for the lock whose key has this hash. May replace the
+  /// entry of another lock.
   void store(std::size_t hash, Contention contention) noexcept {
     // A lock without contention writes nothing, and so evicts nothing.
     const auto value = value_of(contention);
     if (value == value_of(find(hash))) return;
-    entries_[hash % entries_.size()].store((hash & ~value_mask) | value, std::memory_order_relaxed);
+    entries_[hash % size].store((hash & ~value_mask) | value, std::memory_order_relaxed);
+  }
+
+  /// Makes find() report an unconfirmed release of the lock, until the caller sets the returned
+  /// mark to 0. May replace the mark of another lock.
+  [[nodiscard]] std::atomic<std::size_t>& mark_release(std::size_t hash) noexcept {
+    auto& mark = release_marks_[hash % size];
+    mark.store(hash, std::memory_order_relaxed);
+    return mark;
   }
 
  private:
+  static constexpr std::size_t size = 256;
   /// The bits of an entry that hold the Contention. The others are those of the hash.
   static constexpr std::size_t value_mask = 7;
 
@@ -66,7 +79,10 @@ class ContentionTable {
     return contention.short_waits << 1U | (contention.was_held ? 1U : 0U);
   }
 
-  std::array<std::atomic<std::size_t>, 256> entries_{};
+  std::array<std::atomic<std::size_t>, size> entries_{};
+  /// The hashes of locks with an unconfirmed release, or 0. They are kept apart from entries_, so
+  /// that the releases of uncontended locks evict no contended lock.
+  std::array<std::atomic<std::size_t>, size> release_marks_{};
 };
 
 }  // namespace redis_lock::detail
