@@ -1,6 +1,7 @@
 // Servers that refuse writes for a while, or for lack of memory, for each way to hold a name; or new connections. What
 // their words mean is in the unit tests of failures.
 
+#include <filesystem>
 #include <ostream>
 #include <tuple>
 
@@ -125,6 +126,67 @@ TEST_P(RefusedDeferredRelease, IsRepeated) {
   end();
   EXPECT_TRUE(servers.comes_free());
 }
+
+#ifndef _WIN32  // the test writes into the server's folder
+/// Servers that refuse writes with MISCONF, because their latest snapshot has failed.
+class FailedSnapshot : public OnEachRole {
+ protected:
+  void begin() {
+    for (std::size_t i = 0; i < servers.size(); ++i) {
+      auto& redis = servers.redis(i);
+      const auto folder = redis.command("CONFIG", "GET", "dir").elements.at(1).text;
+      std::filesystem::create_directories(folder + "/dump.rdb/in the way");
+      redis.command("CONFIG", "SET", "save", "3600 1");
+      redis.command("BGSAVE");
+      ASSERT_TRUE(eventually([&] {
+        const auto info = redis.command("INFO", "persistence").text;
+        return info.find("bgsave_status:err") != std::string::npos;
+      }));
+    }
+  }
+  void end() { servers.command("CONFIG", "SET", "stop-writes-on-bgsave-error", "no"); }
+
+  /// Checks that a release is reported as failed, once, and is resent until it frees the lock.
+  void expect_release_is_resent(const Options& options) {
+    RecordedErrors errors;
+    Proxies proxies{servers};
+    LockActor user{role, proxies.clients("retry_for=1s"), name,
+                   with(&Options::on_error, errors.on_error(), options)};
+    user.acquire();
+    begin();
+    user.unlock();
+    EXPECT_TRUE(eventually([&] { return errors.count() > 0; }));
+    EXPECT_THAT(errors.text(), HasSubstr("MISCONF"));
+    const auto before = proxies.first().seen("EVALSHA");
+    EXPECT_TRUE(eventually([&] { return proxies.first().seen("EVALSHA") > before; }));
+    end();
+    EXPECT_TRUE(servers.comes_free());
+    EXPECT_EQ(errors.count(), 1U);
+  }
+};
+INSTANTIATE_TEST_SUITE_P(, FailedSnapshot, ValuesIn(all_roles), by_role);
+
+TEST_P(FailedSnapshot, OnlyDelaysABlockingRelease) { expect_release_is_resent(leased_for(600s)); }
+
+using FailedSnapshotOfOneServer = FailedSnapshot;
+INSTANTIATE_TEST_SUITE_P(, FailedSnapshotOfOneServer, ValuesIn(single_server_roles), by_role);
+
+TEST_P(FailedSnapshotOfOneServer, OnlyDelaysADeferredRelease) {
+  expect_release_is_resent(deferred(leased_for(600s)));
+}
+
+/// Otherwise a program that keeps trying would fill the queue of releases.
+TEST_P(FailedSnapshotOfOneServer, LeavesNothingToReleaseAfterARefusedAttempt) {
+  load_scripts();
+  Proxies proxies{servers};
+  begin();
+  {
+    LockActor user{role, proxies.clients(), name, leased_for(600s)};
+    EXPECT_THAT(message_of<Error>([&] { user.acquire(); }), HasSubstr("MISCONF"));
+  }
+  EXPECT_EQ(proxies.first().seen("EVALSHA"), 1);
+}
+#endif
 
 /// While a server cannot save its data, it also refuses the PING with which some connections begin.
 TEST(UnsavingServer, IsStillReadOnANewConnection) {

@@ -64,7 +64,7 @@ inline constexpr std::array known_errors{
     // The server cannot save its data, and refuses all writes: SET, BLPOP, extensions and releases.
     // That lasts until its disk has room again, which is usually longer than retry_for, so the
     // administrator must know immediately. A renewal is still retried until the lease expires, as
-    // after any error.
+    // after any error. A release stays queued: see is_write_suspension().
     KnownError{"MISCONF", Decision::final},
 
     // The server is out of memory, which only other clients can change. Releases and extensions
@@ -179,6 +179,14 @@ inline constexpr std::array known_errors{
 /// Returns whether the reply is an error that decision_on() classifies as worth a retry.
 [[nodiscard]] inline bool is_transient_error(const Reply& reply) {
   return reply.is_error() && decision_on(reply.text) == Decision::transient;
+}
+
+/// Returns whether the error with this text refuses all writes until the server has disk space
+/// (MISCONF) or memory (OOM) again. The command or script has written nothing. These errors are
+/// final, but a release that gets one is resent, because the lock would stay taken for its lease.
+[[nodiscard]] inline bool is_write_suspension(std::string_view error_text) {
+  const auto text = without_wrapping(error_text);
+  return begins_with(text, "MISCONF ") || begins_with(text, "OOM ");
 }
 
 /// The text of the failure to open a socket when the process has no descriptor left.

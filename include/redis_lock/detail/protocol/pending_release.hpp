@@ -196,14 +196,15 @@ class PendingRelease : Pinned {
       on_result(is_repeated ? ScriptResult::ok : result);
     } catch (const Failure& failure) {
       failed(failure);
+      if (is_write_suspension(failure.what())) return Outcome::refused;
     } catch (const std::exception&) {  // no memory for the text
     }
     return Outcome::ended;
   }
 
   /// Called if the release got a final error, or if the server has not replied within the retry
-  /// time of an operation. In the second case, the release is still resent. The base version does
-  /// nothing.
+  /// time of an operation. In the second case, and after an error for which is_write_suspension()
+  /// is true, the release is still resent. The base version does nothing.
   virtual void failed(const Failure&) noexcept {}
 
   /// The time from which a transient failure is reported. `never` if no report is wanted, or if one
