@@ -41,6 +41,9 @@ FIGURES = {
     "first_to_finish": ("8 threads: first to finish, relative to total time", AT_LEAST, 0.9),
     "transfers_scoped_lock": ("4 callers, 2 locks: transfers with std::scoped_lock, relative to locking in order by hand", AT_LEAST, 0.9),
     "transfers_multi_lock": ("the same with MultiLock", AT_LEAST, 0.9),
+    "transfers_wait_by_hand_s": ("64 threads, 10 accounts: longest wait with locking in order by hand, s", None, None),
+    "transfers_wait_scoped_lock": ("the same with std::scoped_lock, relative to that", AT_MOST, 1.3),
+    "transfers_wait_multi_lock": ("the same with MultiLock, relative to that", AT_MOST, 1.3),
     "reading_over_raw": ("lock_shared+unlock_shared, relative to raw EVALSHA+EVALSHA of the same scripts", AT_MOST, 1.15),
     "permit_over_raw": ("acquire+release of a Semaphore, relative to raw EVALSHA+EVALSHA of the same scripts", AT_MOST, 1.15),
     "entry_over_wake_ups": ("a writer leaves: until the last of k readers has entered, relative to k × LPUSH→BLPOP", AT_MOST, 1.0),
@@ -276,9 +279,12 @@ def queue_table():
 
 
 def transfers_table():
-    yield ["round trip to Redis", "unit", "`std::scoped_lock`", "`MultiLock`"]
-    for title, case in [("Local server", "0 ms"), ("2 ms", "2 ms"), ("10 ms", "10 ms")]:
-        yield [title, "throughput ratio", ("transfers_scoped_lock", case), ("transfers_multi_lock", case)]
+    yield ["what is measured", "unit", "`std::scoped_lock`", "`MultiLock`"]
+    for title, case in [("local server", "0 ms"), ("round trip of 2 ms", "2 ms"), ("round trip of 10 ms", "10 ms")]:
+        yield [f"Transfers of 4 callers, {title}", "throughput ratio",
+               ("transfers_scoped_lock", case), ("transfers_multi_lock", case)]
+    yield ["Longest wait of 64 threads on 10 accounts, local server", "time ratio",
+           ("transfers_wait_scoped_lock", "0 ms"), ("transfers_wait_multi_lock", "0 ms")]
 
 
 def delays_table():

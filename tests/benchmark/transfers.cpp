@@ -1,8 +1,12 @@
-/// Four callers transfer between two accounts, two in each direction, with 10 ms of work under both
-/// locks. Measures the transfers per second of std::scoped_lock and of MultiLock, relative to
-/// locking by hand in the order of the names.
+/// Callers transfer between two accounts, and work under both locks. Measures std::scoped_lock and
+/// MultiLock, relative to locking by hand in the order of the names:
+///
+/// - the transfers per second of four callers on two accounts, two in each direction;
+/// - the longest wait of 64 threads that choose their accounts at random among ten.
 
+#include <future>
 #include <mutex>
+#include <random>
 
 #include <redis_lock/lock.hpp>
 #include <redis_lock/multi_lock.hpp>
@@ -18,31 +22,51 @@ using redis_lock::Lock;
 
 enum class Way { by_hand, scoped_lock, multi_lock };
 
-constexpr auto work = 10ms;
-constexpr auto measured_time = 2s;
+/// The lock objects of one caller for one pair of accounts.
+class Transfer {
+ public:
+  Transfer(const Client& client, const std::string& from, const std::string& to)
+      : source_(client, from), target_(client, to), both_(client, {from, to}) {}
+
+  /// Acquires both locks, and holds them for `work`. Returns how long it waited for them.
+  Clock::duration run(Way way, Clock::duration work) {
+    const auto start = Clock::now();
+    const auto hold = [&] {
+      const auto waited = Clock::now() - start;
+      std::this_thread::sleep_for(work);
+      return waited;
+    };
+    if (way == Way::by_hand) {
+      const bool is_sorted = source_.name() < target_.name();
+      const std::lock_guard first{is_sorted ? source_ : target_};
+      const std::lock_guard second{is_sorted ? target_ : source_};
+      return hold();
+    }
+    if (way == Way::scoped_lock) {
+      const std::scoped_lock guard{source_, target_};
+      return hold();
+    }
+    const std::lock_guard guard{both_};
+    return hold();
+  }
+
+ private:
+  Lock source_, target_;
+  redis_lock::MultiLock both_;
+};
 
 /// Makes transfers until `end`. Returns how many were complete by then.
 int transfer_until(Clock::time_point end, Way way, const Client& client, const std::string& from,
                    const std::string& to) {
-  Lock source{client, from}, target{client, to};
-  redis_lock::MultiLock both{client, {from, to}};
+  Transfer transfer{client, from, to};
   for (int transfers = 0;; ++transfers) {
-    if (way == Way::by_hand) {
-      const std::lock_guard first{from < to ? source : target}, second{from < to ? target : source};
-      std::this_thread::sleep_for(work);
-    } else if (way == Way::scoped_lock) {
-      const std::scoped_lock guard{source, target};
-      std::this_thread::sleep_for(work);
-    } else {
-      const std::lock_guard guard{both};
-      std::this_thread::sleep_for(work);
-    }
+    transfer.run(way, 10ms);
     if (Clock::now() > end) return transfers;
   }
 }
 
 double count_transfers(Way way, const std::vector<Client>& clients) {
-  const auto end = Clock::now() + measured_time;
+  const auto end = Clock::now() + 2s;
   std::atomic<int> transfers{0};
   std::vector<std::thread> callers;
   for (std::size_t i = 0; i < clients.size(); ++i) {
@@ -66,6 +90,49 @@ void measure(const std::string& uri, const std::string& where) {
   report("transfers_multi_lock", where, multi_lock);
 }
 
+/// Returns the longest wait of 64 threads on 10 accounts, in microseconds. The queues are seconds
+/// long, so a caller that starts again at their back shows.
+double longest_wait(Way way, unsigned seed) {
+  constexpr unsigned threads = 64, accounts = 10;
+  const RedisServer server{Transport::unix_socket};
+  const Client client{server.uri()};
+  const auto end = Clock::now() + 30s;
+  const auto keep_transferring = [&](unsigned thread) {
+    std::mt19937 random{seed * threads + thread};
+    Clock::duration longest{};
+    while (Clock::now() < end) {
+      const auto from = random() % accounts, to = (from + 1 + random() % (accounts - 1)) % accounts;
+      Transfer transfer{client, std::to_string(from), std::to_string(to)};
+      longest = std::max(longest, transfer.run(way, 50ms));
+    }
+    return longest;
+  };
+  std::vector<std::future<Clock::duration>> callers;
+  for (unsigned i = 0; i < threads; ++i)
+    callers.push_back(std::async(std::launch::async, keep_transferring, i));
+  Clock::duration longest{};
+  for (auto& caller : callers) longest = std::max(longest, caller.get());
+  return microseconds(longest);
+}
+
+void measure_longest_waits() {
+  Samples by_hand_seconds, scoped_lock, multi_lock;
+  for (int i = 0; i < repetitions(5, 3); ++i) {
+    // The callers mostly sleep, so the three ways can run at the same time, each on its own server.
+    const auto start = [i](Way way) {
+      return std::async(std::launch::async, longest_wait, way, static_cast<unsigned>(i));
+    };
+    auto scoped = start(Way::scoped_lock), multi = start(Way::multi_lock);
+    const auto by_hand = start(Way::by_hand).get();
+    by_hand_seconds.push_back(by_hand / 1e6);
+    scoped_lock.push_back(scoped.get() / by_hand);
+    multi_lock.push_back(multi.get() / by_hand);
+  }
+  report("transfers_wait_by_hand_s", "0 ms", by_hand_seconds);
+  report("transfers_wait_scoped_lock", "0 ms", scoped_lock);
+  report("transfers_wait_multi_lock", "0 ms", multi_lock);
+}
+
 }  // namespace
 
 int main() {
@@ -76,4 +143,5 @@ int main() {
     proxy.delay_replies(round_trip);
     measure(proxy.uri(), std::to_string(round_trip.count()) + " ms");
   }
+  measure_longest_waits();
 }
