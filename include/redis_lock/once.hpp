@@ -40,9 +40,10 @@ namespace redis_lock {
 /// when the lease expires.
 ///
 /// **If the lock is lost while f runs,** another caller may run its f at the same time. When f has
-/// returned, errc::lease_lost is thrown, and this run leaves no marker. If the marker cannot be
-/// stored because Redis is unreachable or out of memory, that Error is thrown. In both cases f has
-/// run, and may run again.
+/// returned, errc::lease_lost is thrown, and this run leaves no marker. If Redis is unreachable or
+/// busy when f returns, the marker is retried for as long as the lease lasts, or for 30 s if it has
+/// no expiry. If the marker cannot be stored by then, or Redis is out of memory, that Error is
+/// thrown. In all these cases f has run, and may run again.
 ///
 /// `options` are those of the lock. When Redis is unreachable, throws Error as Lock does, after
 /// Endpoint::retry_for. If that happens while locking, f has not run. Throws std::system_error with
@@ -75,14 +76,39 @@ bool call_once(Client client, const std::string& name, std::chrono::milliseconds
 
 /// Runs `f()` like call_once(), but does not wait for another caller. Returns true if f ran here,
 /// false if it has run in this period or is running elsewhere. **False does not mean that the job
-/// is done:** the other run may still fail. Blocks for a few round trips, and while f runs.
-/// Throws what call_once() throws.
+/// is done:** the other run may still fail. try_call_once_for() tells these two cases apart. Blocks
+/// for a few round trips, and while f runs. Throws what call_once() throws.
 template <class F>
 bool try_call_once(Client client, const std::string& name, std::chrono::milliseconds period, F&& f,
                    Options options = {}) {
   detail::Once once{std::move(client), name, period, std::move(options)};
   return once.await_turn(std::chrono::milliseconds::zero()) == detail::Once::Turn::ours &&
          once.run(std::forward<F>(f));
+}
+
+/// The result of try_call_once_for().
+enum class OnceResult {
+  ran,   ///< this call has run f
+  done,  ///< an earlier or concurrent call has completed its f in this period
+  busy   ///< another caller still held the lock after `max_wait`, and its f may yet fail
+};
+
+/// Runs `f()` like call_once(), but waits at most `max_wait` for another caller. If `max_wait` is
+/// not positive, does not wait. With `no_expiry`, waits without a limit. The time that f takes is
+/// not limited.
+///
+/// Throws what call_once() throws. If `max_wait` is positive and less than Endpoint::retry_for, it
+/// also limits how long the call keeps trying to reach Redis before f.
+template <class F>
+OnceResult try_call_once_for(Client client, const std::string& name,
+                             std::chrono::milliseconds period, F&& f,
+                             std::chrono::milliseconds max_wait, Options options = {}) {
+  detail::Once once{std::move(client), name, period, std::move(options)};
+  const auto turn = once.await_turn(max_wait);
+  if (turn == detail::Once::Turn::done) return OnceResult::done;
+  if (turn == detail::Once::Turn::busy) return OnceResult::busy;
+  once.run(std::forward<F>(f));
+  return OnceResult::ran;
 }
 
 }  // namespace redis_lock

@@ -106,6 +106,38 @@ TEST_F(OnceCommand, ReportsThatTheMarkerIsNotStored) {
   EXPECT_FALSE(redis.exists(its_lock));
 }
 
+TEST_F(OnceCommand, RetriesTheMarkerWhileTheLeaseLasts) {
+  Proxy proxy{server.endpoint()};
+  auto command = start(once({}, slow()), proxy.uri("retry_for=0"));
+  ASSERT_TRUE(exists("ready"));
+  proxy.inject("EVAL", Fault::lose_request, 5);
+  go();
+  EXPECT_EQ(command.exit_code(), 0);
+  EXPECT_TRUE(redis.exists(marker));
+}
+
+TEST_F(OnceCommand, GivesUpTheMarkerAtTheEndOfTheLeaseOrOnASignal) {
+  for (const bool is_signalled : {false, true}) {
+    redis.command("DEL", its_lock);
+    for (const auto* made : {"ready", "go"}) std::filesystem::remove(file(made));
+    Proxy proxy{server.endpoint()};
+    const Words lease{"--expire", is_signalled ? "1h" : "3s", "--grace", "100ms"};
+    auto command = start(once(lease, slow()), proxy.uri("retry_for=0"));
+    ASSERT_TRUE(exists("ready"));
+    proxy.inject("EVAL", Fault::lose_request, 1000);
+    go();
+    ASSERT_TRUE(eventually([&] { return proxy.faults_left() < 997; }));
+    if (is_signalled) {
+      ::kill(command.pid(), SIGTERM);
+    } else {
+      proxy.refuse_connections();
+      proxy.drop_connections();
+    }
+    EXPECT_EQ(command.exit_code(), 69);
+    EXPECT_THAT(err(), HasSubstr("\"the-lock\" has run, but may run again in this period"));
+  }
+}
+
 TEST_F(OnceCommand, SignalEndsItsWait) {
   auto runner = start(once({}, slow()));
   ASSERT_TRUE(exists("ready"));

@@ -200,6 +200,8 @@ std::string cached_with_own_lifetime(redis_lock::Cache& cache) {
 bool called_once(const redis_lock::Client& client) {
   const auto f = [] {};
   return redis_lock::call_once(client, "name", 1min, f) ||
+         redis_lock::try_call_once_for(client, "name", 1min, f, 1s, options()) ==
+             redis_lock::OnceResult::ran ||
          redis_lock::call_once(
              client, "name", redis_lock::no_expiry, [] {}, options()) ||
          redis_lock::try_call_once(client, "name", 1min, f) ||

@@ -1,4 +1,4 @@
-// call_once() and try_call_once(): a function that one process runs in each period.
+// call_once() and its variants: a function that one process runs in each period.
 
 #include <stdexcept>
 
@@ -9,7 +9,9 @@ namespace {
 
 using redis_lock::call_once;
 using redis_lock::no_expiry;
+using redis_lock::OnceResult;
 using redis_lock::try_call_once;
+using redis_lock::try_call_once_for;
 
 class CallOnce : public OnRedis {
  protected:
@@ -35,6 +37,38 @@ TEST_F(CallOnce, TryDoesNotWaitForARunner) {
   runner.lock();
   EXPECT_FALSE(try_call());
   EXPECT_EQ(ran, 0);
+}
+
+TEST_F(CallOnce, TimedTryTellsBusyFromDone) {
+  const auto try_for = [&](milliseconds max_wait) {
+    return try_call_once_for(client, name, 60s, counting, max_wait);
+  };
+  std::future<OnceResult> patient;
+  const auto job = [&] {
+    for (const auto max_wait : {milliseconds::min(), 0ms, 100ms}) {
+      const Stopwatch watch;
+      EXPECT_EQ(std::async(std::launch::async, try_for, max_wait).get(), OnceResult::busy);
+      EXPECT_GE(watch.elapsed(), max_wait);
+    }
+    patient = std::async(std::launch::async, try_for, no_expiry);
+    EXPECT_TRUE(are_waiting(1));
+  };
+  EXPECT_EQ(try_call_once_for(client, name, 60s, job, 0ms), OnceResult::ran);
+  EXPECT_EQ(patient.get(), OnceResult::done);
+  EXPECT_EQ(try_for(0ms), OnceResult::done);
+  EXPECT_EQ(ran, 0);
+}
+
+TEST_F(CallOnce, TimedTryRunsIfTheOtherCallerFails) {
+  Lock runner{client, "once:" + name};
+  runner.lock();
+  auto result = std::async(std::launch::async,
+                           [&] { return try_call_once_for(client, name, 60s, counting, 10min); });
+  EXPECT_TRUE(are_waiting(1));
+  runner.unlock();
+  EXPECT_EQ(result.get(), OnceResult::ran);
+  EXPECT_FALSE(call());
+  EXPECT_EQ(ran, 1);
 }
 
 TEST_F(CallOnce, ExceptionPassesTheTurnOn) {
@@ -110,6 +144,38 @@ TEST_F(CallOnce, StoresItsMarkerDespiteALostReply) {
     EXPECT_EQ(proxy.faults_left(), 0U);
     EXPECT_TRUE(redis.exists(marker));
   }
+}
+
+TEST_F(CallOnce, RetriesItsMarkerWhileAnotherScriptIsSlow) {
+  const RedisServer server{any_transport, {"--lua-time-limit", "10"}};
+  Redis slow{server.endpoint()}, observer{server.endpoint()};
+  for (const auto lease : {milliseconds{60s}, no_expiry}) {
+    observer.command("DEL", marker);
+    std::future<void> script, killer;
+    const auto job = [&] {
+      script = std::async(std::launch::async, [&] { slow.command("EVAL", "while 1 do end", 0); });
+      EXPECT_TRUE(eventually([&] { return observer.command("GET", marker).is_error(); }));
+      killer = std::async(std::launch::async, [&] {
+        std::this_thread::sleep_for(300ms);
+        observer.command("SCRIPT", "KILL");
+      });
+    };
+    EXPECT_TRUE(call_once(server.uri("retry_for=0"), name, 60s, job, leased_for(lease)));
+    killer.get();
+    script.get();
+    EXPECT_TRUE(observer.exists(marker));
+  }
+}
+
+TEST_F(CallOnce, GivesUpItsMarkerWhenTheLeaseEnds) {
+  RedisServer server;
+  const auto kill_redis = [&] { server.kill(); };
+  const Stopwatch watch;
+  EXPECT_EQ(error_of([&] {
+              return call_once(server.uri("retry_for=0"), name, 60s, kill_redis, renewed_for(2s));
+            }),
+            errc::connection_failed);
+  EXPECT_GE(watch.elapsed(), 1500ms);
 }
 
 TEST_F(CallOnce, BadArgumentsAreRefusedBeforeAnyIo) {

@@ -38,9 +38,17 @@ using redis_lock::Semaphore;
 using redis_lock::detail::Once;
 using std::chrono::milliseconds;
 
-/// Records in Redis that the command of `once` has run. Returns the error if that fails.
+/// Returns whether one of the termination_signals counts as a request to stop, which an ignored
+/// SIGHUP under nohup does not.
+bool asks_to_stop(int signal) { return signal == SIGTERM || !is_ignored(signal); }
+
+/// Records in Redis that the command of `once` has run. Returns the error if that fails. A signal
+/// that asks this process to end also ends the retries, which could otherwise last a whole lease.
 std::optional<Error> mark(Once& once) try {
-  once.mark();
+  once.mark([] {
+    return std::ranges::any_of(
+        termination_signals, [](int signal) { return is_pending(signal) && asks_to_stop(signal); });
+  });
   return std::nullopt;
 } catch (const Error& error) {
   return error;
@@ -88,8 +96,7 @@ class Supervisor {
   /// An ignored signal other than TERM does not count: a job under nohup(1) is meant to continue.
   [[nodiscard]] bool was_asked_to_stop() const {
     return std::ranges::any_of(termination_signals, [this](int signal) {
-      return (passed_on_.contains(signal) || is_pending(signal)) &&
-             (signal == SIGTERM || !is_ignored(signal));
+      return (passed_on_.contains(signal) || is_pending(signal)) && asks_to_stop(signal);
     });
   }
 
@@ -272,14 +279,16 @@ ExitResult run(const Target& target, const RunOptions& run) {
   }
   const auto error = unlock(turn, run, has_run);
   if (end.status == Status::not_ended) return end;
-  if (lost || is_ended_early || error == errc::lease_lost) {
+  // If the lease has run out while the marker was retried, the command had ended in time.
+  const bool has_marker_failed = not_marked && not_marked->code() != errc::lease_lost;
+  if (!has_marker_failed && (lost || is_ended_early || error == errc::lease_lost)) {
     if (!is_ended_early)
       log_line("the lock \"" + printable(run.name) + "\" was lost before the command had ended");
     return {Status::lost};
   }
   // The command did all its work under the lock, so its exit status stands even if the release
   // fails.
-  if (error) {
+  if (error && error != errc::lease_lost) {
     log_line('"' + printable(run.name) +
              "\" could not be freed, its lease will end: " + printable(error.message()));
   }

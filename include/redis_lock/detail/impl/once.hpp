@@ -4,6 +4,7 @@
 // like a Cache value.
 
 #include <chrono>
+#include <functional>
 #include <optional>
 #include <string>
 #include <system_error>
@@ -11,9 +12,11 @@
 
 #include <redis_lock/cache.hpp>
 #include <redis_lock/client.hpp>
+#include <redis_lock/detail/base/backoff.hpp>
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/impl/cache.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
@@ -49,6 +52,23 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
   if (marker) return Turn::done;
   if (acquire(deadline, retry_deadline, &marker, cancellation)) return Turn::ours;
   return marker ? Turn::done : Turn::busy;
+}
+
+REDIS_LOCK_DEFINITION void Once::mark(const std::function<bool()>& should_give_up) {
+  // Giving up after retry_for would make the job run twice, although no other caller can begin it
+  // yet. A lease without expiry counts as a default one here, so that the call still ends.
+  const auto give_up_at =
+      state().options().expire == no_expiry ? after(Time::clock::now(), Options{}.expire) : never;
+  for (Backoff pauses;;) {
+    try {
+      return store(id(), period_);
+    } catch (const Error& error) {
+      if (!Failure::is_transient(error)) throw;
+      sleep_until(Time::clock::now() + pauses.next(), nullptr);  // retry_for may be 0
+      if (!owns_lock() || Time::clock::now() >= give_up_at) throw;
+      if (should_give_up && should_give_up()) throw;
+    }
+  }
 }
 
 #ifdef __cpp_lib_jthread

@@ -4,6 +4,7 @@
 // impl/cache.hpp and impl/once.hpp.
 
 #include <chrono>
+#include <functional>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -110,8 +111,10 @@ class Once : public ValueLock {
   [[nodiscard]] Turn await_turn(const std::stop_token& token);
 #endif
   /// Stores the marker for `period`, with the id of this acquisition as its value. Throws like
-  /// Lock::guarded_set().
-  void mark() { store(id(), period_); }
+  /// Lock::guarded_set(), but retries a transient error for as long as the lease lasts. If
+  /// `should_give_up` is not empty, it is called after each Endpoint::retry_for, and may end the
+  /// retries by returning true.
+  void mark(const std::function<bool()>& should_give_up = {});
 
  private:
   std::string name_;
