@@ -4,6 +4,8 @@
 #include <mutex>
 #include <thread>
 
+#include <redis_lock/detail/protocol/probe.hpp>
+
 #include "integration/async.hpp"
 #include "role_fault.hpp"
 
@@ -294,6 +296,37 @@ TEST(QueuedPermit, YieldsIfItsClientHadToWait) {
   servers.unblock();
   EXPECT_EQ(waits_of_a_cycle(), 1) << "a waiter may have been woken for the permit that is free";
   EXPECT_EQ(waits_of_a_cycle(), 0);
+}
+
+TEST(QueuedPermit, ProbeReportsWhetherItHasSignalledAllFreePermits) {
+  RoleServers servers{Role::permit, "name"};
+  using State = redis_lock::detail::ProbeResult::State;
+  const auto state_with = [&](int permits) {
+    const std::string script{redis_lock::detail::probe_script.text};
+    const auto reply = servers.redis().command("EVAL", script, 2, servers.key(), servers.signal(),
+                                               600'000, "wake_first", permits);
+    EXPECT_EQ(servers.redis().integer("LLEN", servers.signal()), 100);
+    EXPECT_GT(servers.redis().integer("PTTL", servers.signal()), 0);
+    return static_cast<State>(reply.elements.at(0).integer);
+  };
+  EXPECT_EQ(state_with(100), State::signalled);
+  EXPECT_EQ(state_with(101), State::partly_signalled);
+}
+
+/// The signal is meant for a reader whose BLPOP is still on its way.
+TEST(TryingWriter, ThatReadersRefusePassesOnTheSignalThatItTook) {
+  RoleServers servers{Role::writer, "name"};
+  const auto options = with(&Options::signal_expire, 600s, leased_for(600s));
+  LockActor writer{Role::writer, servers.clients(), "name", options};
+  LockActor trying{Role::writer, servers.clients(), "name", options};
+  LockActor reader{Role::reader, servers.clients(), "name", options};
+  writer.acquire();
+  EXPECT_FALSE(trying.try_once());
+  EXPECT_FALSE(writer.release());
+  reader.acquire();
+  EXPECT_FALSE(trying.try_once());
+  EXPECT_EQ(servers.redis().calls()["blpop"], 1) << "it has yielded, and so took the signal";
+  EXPECT_TRUE(eventually([&] { return servers.redis().exists(servers.signal()); }));
 }
 
 TEST(WaitingWriter, ThatIsPausedGetsAShortLease) {

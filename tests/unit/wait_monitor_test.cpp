@@ -260,6 +260,15 @@ TEST_F(Probes, WakeOneWaiterAfterHolderCrash) {
   EXPECT_EQ(schedule.due(), now + 3s);
 }
 
+TEST_F(Probes, KeepWakingWhilePermitsAreFreeAndWaitersTakeAllSignals) {
+  probe(State::free);
+  EXPECT_EQ(probe(State::partly_signalled), ProbeMode::wake_first);
+  EXPECT_EQ(schedule.due(), now);
+  EXPECT_EQ(schedule.start(now, requeued_at), ProbeMode::wake_first);
+  schedule.on_result({State::partly_signalled, 0ms, {}, true}, now, now, random);
+  EXPECT_EQ(schedule.due(), now + ProbeSchedule::slack) << "a signal is left, so no waiter is";
+}
+
 TEST_F(Probes, OfDifferentClientsWakeAtDifferentTimes) {
   random = 512;
   probe(State::free);

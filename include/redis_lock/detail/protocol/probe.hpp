@@ -66,9 +66,10 @@ inline void add_purge(Commands& commands, const Keys& keys, std::string_view sig
 struct ProbeResult {
   /// In the order of the script's numbers.
   enum class State : unsigned char {
-    held,      // no waiter can get the lock now
-    free,      // a waiter could get it, and none was woken
-    signalled  // the script has pushed a signal
+    held,             // no waiter can get the lock now
+    free,             // a waiter could get it, and none was woken
+    signalled,        // the script has pushed a signal
+    partly_signalled  // it has pushed its maximum of signals, and further permits are free
   };
 
   State state = State::held;
@@ -85,7 +86,7 @@ struct ProbeResult {
   [[nodiscard]] static std::optional<ProbeResult> parse(const Reply& reply) {
     const auto& parts = reply.elements;
     if (parts.size() != 5) return std::nullopt;
-    const auto found = enum_of(parts[0], State::signalled);
+    const auto found = enum_of(parts[0], State::partly_signalled);
     if (!found) return std::nullopt;
     return ProbeResult{*found, milliseconds{parts[1].integer}, parts[2].text, parts[3].integer == 1,
                        &parts[4].elements};

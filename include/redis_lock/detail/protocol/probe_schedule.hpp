@@ -23,6 +23,8 @@ namespace redis_lock::detail {
 ///                             is still free. One probe is not enough, because a hand-off may be
 ///                             in progress.
 ///   that it woke a waiter     comes soon, to learn the lease of the next holder
+///   more free permits than    comes immediately, and wakes further waiters, if waiters have taken
+///   it may signal             all of the signals
 ///
 /// Purging. A paused or unreachable waiter stays in the queue, and stalls it for a whole claim (see
 /// timing::claim) when its turn comes. Many such waiters would stall it for minutes. So if a lease
@@ -90,13 +92,18 @@ class ProbeSchedule {
   void on_result(const ProbeResult& result, Time sent, Time now, std::uint64_t random) {
     routine_at_ = now + timing::probe_interval;
     free_at_ = purge_at_ = never;
-    was_free_ = result.state == ProbeResult::State::free;
+    const bool is_free = result.state == ProbeResult::State::free;
+    const bool wakes_more =
+        result.state == ProbeResult::State::partly_signalled && !result.queue_was_empty;
+    was_free_ = is_free || wakes_more;
     if (shows_expiry(result, now)) record_expiry(now);
     lease_end_ = never;
-    if (was_free_) {
+    if (wakes_more) {
+      free_at_ = now;
+    } else if (is_free) {
       free_at_ =
           now + (uses_min_hold_ ? min_hold_courtesy : margin) + fraction_of(wake_spread, random);
-    } else if (result.state == ProbeResult::State::signalled) {
+    } else if (result.state != ProbeResult::State::held) {
       free_at_ = now + slack;
     } else if (result.left >= milliseconds::zero()) {
       const bool is_released = is_placeholder(result.holder);
@@ -174,7 +181,7 @@ class ProbeSchedule {
   std::string suspect_;
   /// True once the purge for the lease of suspect_ has become due.
   bool has_purged_ = false;
-  /// True if the latest probe found the lock free.
+  /// True if the latest probe found the lock or some permits free, and woke no waiter for them.
   bool was_free_ = false;
   /// True if the latest waiter has Options::min_hold.
   bool uses_min_hold_ = false;
