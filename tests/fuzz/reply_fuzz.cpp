@@ -18,6 +18,7 @@
 
 #include <fcntl.h>
 
+#include <redis_lock/detail/net/borrowed_connection.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/net/async_operation.hpp>
@@ -96,9 +97,9 @@ void check_returned(const redisContext& context) {
 /// Waits for nothing: the fake clock goes on in its place.
 struct Link {
   Connection& connection;
-  ServerCapabilities capabilities{};
-  bool was_redirected = false;
-  redis_lock::detail::Progress progress{};
+  [[nodiscard]] ServerCapabilities& capabilities() const { return connection.capabilities(); }
+  [[nodiscard]] static bool take_was_redirected() { return false; }
+  static void set_progress(redis_lock::detail::Progress) {}
   [[nodiscard]] static bool must_undo() { return false; }
   void reuse(Replies&&) const {}
   [[nodiscard]] Replies exchange(const Commands& commands, milliseconds wait = 0ms) const {
@@ -122,7 +123,7 @@ void acquire(ScriptedServer& server, std::string_view words, const Keys& keys,
   while (!over && server.listens()) {
     const auto context = context_of(server);
     attempt([&] {
-      Connection connection{context.get()};
+      BorrowedConnection connection{*context};
       Link link{connection};
       const auto lease_end = AcquisitionDriver<FakeClock>{acquisition}(link);
       over = true;
@@ -151,7 +152,7 @@ void ask(ScriptedServer& server, std::string_view) {
   const auto context = context_of(server);
   const Keys keys{"lock:n", "lock-signal:n"};
   attempt([&] {
-    Connection connection{context.get()};
+    BorrowedConnection connection{*context};
     attempt([&] { (void)scan(connection, "lock:", "0"); });
     attempt([&] { (void)extend(connection, keys, id, "1000"); });
     attempt([&] { (void)owner(connection, keys.lock); });
@@ -221,7 +222,7 @@ void defer(ScriptedServer&, std::string_view) {
         if (runner.defer(keys->lock, release)) ++sent;
       }
     }
-    runner.drain_all(false);
+    runner.drain_all();
   }
   const auto stats = counters->snapshot();
   check(failed == stats.lost + stats.abandoned, "no release fails twice");

@@ -283,7 +283,7 @@ TEST_F(Refusal, OfReleasesIsAnErrorOfTheFirstAttempt) {
         "ERR Could not find scripting engine 'lua'", "CROSSSLOT Keys in request"}) {
     for (const bool is_held : {false, true}) {
       if (is_held) redis.hold("somebody");
-      redis.capabilities.runs_scripts = false;
+      redis.capabilities().runs_scripts = false;
       redis.instead = [&](const Exchange& exchange) {
         Replies replies;
         for (const auto& command : exchange.commands)
@@ -315,7 +315,7 @@ TEST_F(Refusal, OfReleasesDeletesTheKeyOnlyWhileMostOfTheLeaseIsLeft) {
   const auto holder_after = [&](milliseconds time) {
     pause = time;
     redis.free();
-    redis.capabilities.runs_scripts = false;
+    redis.capabilities().runs_scripts = false;
     EXPECT_EQ(failure_to_acquire(30s).code(), errc::server_error);
     return redis.holder();
   };
@@ -325,7 +325,7 @@ TEST_F(Refusal, OfReleasesDeletesTheKeyOnlyWhileMostOfTheLeaseIsLeft) {
 }
 
 TEST_F(Refusal, OfScriptsIsCheckedOncePerConnection) {
-  redis.capabilities.runs_scripts = false;
+  redis.capabilities().runs_scripts = false;
   for (int i = 0; i < 2; ++i) {
     redis.free();
     EXPECT_TRUE(acquire(30s)) << "the server may not know the script";

@@ -2,6 +2,7 @@
 
 #include <gmock/gmock.h>
 
+#include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>
@@ -70,7 +71,7 @@ TEST_F(Sending, KeepsTheOrderAfterAPartialWrite) {
   patient.command_timeout = 1min;
   Connection connection{over(pair), patient};
   auto expected = std::string(1 << 24, 'x');
-  (void)connection.send(expected, 1, Time::clock::now(), RequestKind::vote);
+  (void)connection.send(expected, 1, Time::clock::now(), {false});
   ASSERT_TRUE(connection.has_unsent());
   expected += "*1\r\n$4\r\nPING\r\n";
   std::string got;

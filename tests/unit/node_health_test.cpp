@@ -1,4 +1,4 @@
-#include <redis_lock/detail/net/statistics.hpp>
+#include <redis_lock/detail/quorum/node_health.hpp>
 
 #include "replies.hpp"
 

@@ -5,6 +5,7 @@
 
 #include <gtest/gtest.h>
 
+#include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>

@@ -31,8 +31,7 @@ struct AcquisitionDriver {
   /// nothing at the deadline, or on cancellation. If it throws Failure, call it again with a new
   /// connection to retry.
   ///
-  /// A Link has these members of Connection: exchange(), reuse(), pause(), cancelled(),
-  /// cancelled_late(), must_undo(), record_round_trip(), capabilities, was_redirected and progress.
+  /// A Link is a Connection, or in a test an object with the same members.
   template <class Link>
   [[nodiscard]] std::optional<Time> operator()(Link& link) const {
     using Action = Step::Action;
@@ -67,17 +66,17 @@ struct AcquisitionDriver {
   template <class Link>
   [[nodiscard]] Step begin(Link& link) const {
     if (next_id && acquisition.in_doubt()) acquisition.replace_id(*next_id);
-    link.was_redirected = false;
-    return acquisition.begin(Clock::now(), link.capabilities, link.cancelled_late());
+    (void)link.take_was_redirected();
+    return acquisition.begin(Clock::now(), link.capabilities(), link.cancelled_late());
   }
   /// Passes the replies of an exchange to the acquisition, and returns the next step.
   template <class Link>
   [[nodiscard]] Step on_replies(Link& link, const Replies& replies) const {
-    const bool was_redirected = std::exchange(link.was_redirected, false);
+    const bool was_redirected = link.take_was_redirected();
     const auto now = Clock::now();
     link.record_round_trip(now);
     const auto step = acquisition.on_replies({replies, now, link.cancelled(), was_redirected});
-    acquisition.update(link.capabilities);
+    acquisition.update(link.capabilities());
     return step;
   }
   /// Tells the acquisition that the pause between two attempts has ended, and returns the next
@@ -94,7 +93,7 @@ struct AcquisitionDriver {
   /// Otherwise rethrows the Failure, so it must be called from the catch block.
   template <class Link>
   std::optional<Time> failed(Link& link) const {
-    link.progress = acquisition.progress();
+    link.set_progress(acquisition.progress());
     if (link.must_undo()) undo(link);
     if (next_id && acquisition.is_stopping()) {
       acquisition.replace_id(*next_id);  // queues the release of the old id

@@ -210,8 +210,7 @@ class AsyncOperation : Pinned {
       return start(now);
     }
     has_set_aside_ = false;
-    runner_.begin_use(*connection_, limits_.slot);
-    connection_->begin_operation(limits_.deadline.at(), nullptr, limits_.monitored_wait);
+    runner_.begin_use(*connection_, limits_);
     perform(drive_.begin(*connection_), now);
   }
 
@@ -294,7 +293,7 @@ class AsyncOperation : Pinned {
   void redirect(Time now) {
     try {
       if (!ask_connection_ && !(ask_connection_ = open())) return;
-      ask_connection_->begin_operation(limits_.deadline.at());
+      ask_connection_->begin_operation({limits_.deadline.at()});
       return ask(*ask_connection_, resend_->commands(), resend_->longest_wait(wait_), now);
     } catch (const Failure& failure) {
       pending_connection_.reset();
@@ -302,11 +301,11 @@ class AsyncOperation : Pinned {
     }
     handle_replies(now);
   }
-  /// Handles the `failure` of the cluster node to which ASK has redirected some commands. If the
-  /// connection has `independent_replies`, marks only the replies to those commands as lost.
+  /// Handles the `failure` of the cluster node to which ASK has redirected some commands. For a
+  /// BatchDriver, marks only the replies to those commands as lost.
   /// Otherwise throws the failure.
   void lose(const Failure& failure) {
-    if (!connection_->independent_replies) throw Failure{failure};
+    if (!uses_reserved) throw Failure{failure};
     resend_->lose(replies_);
   }
 

@@ -23,6 +23,7 @@
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/idle_connections.hpp>
 #include <redis_lock/detail/net/outages.hpp>
 #include <redis_lock/detail/net/pending_connection.hpp>
 #include <redis_lock/detail/net/reservations.hpp>
@@ -58,6 +59,8 @@ struct OperationLimits {
   Time outage_since = never;
   /// True for an operation on a lock that is held. Only those may use the reserved connection.
   bool is_for_holder = false;
+  /// True for a BatchDriver: see Connection::Operation.
+  bool has_independent_replies = false;
 };
 
 /// Decides whether and when one operation is retried, and how long each attempt may take to
@@ -89,7 +92,7 @@ class RetryPolicy {
                                               const Connection* connection) {
     const auto now = Time::clock::now();
     // A wait that the Client itself has interrupted is retried, however short retry_for is.
-    if (connection && connection->is_interrupted) connecting_since_ = give_up_at_ = never;
+    if (connection && connection->is_interrupted()) connecting_since_ = give_up_at_ = never;
     const bool is_new = connecting_since_ != never;
     const bool is_cancelled = limits_.cancellation && limits_.cancellation->requested();
     const bool is_timeout = failure.code() == errc::timed_out;
@@ -99,7 +102,7 @@ class RetryPolicy {
       if (is_timeout && !topology_.can_fail_over()) topology_.must_answer_ping(true);
     }
     const auto error = connection ? topology_.with_server_name(*connection, failure) : failure;
-    retries_.failed(connection ? connection->progress : Progress::none, now);
+    retries_.failed(connection ? connection->progress() : Progress::none, now);
     const bool is_silent = is_timeout && !connection && !topology_.can_fail_over() &&
                            !retries_silence(limits_.retry_for);
     if (is_new) give_up_at_ = retries_.give_up_at(limits_.retry_for);
@@ -148,13 +151,8 @@ class BatchDriver : Pinned {
   /// Returns the commands to send for the current `exchange` step.
   [[nodiscard]] const Commands& commands() const noexcept { return commands_; }
   /// Starts an attempt on `connection`: builds the commands with send(), and returns the first
-  /// step. Also sets `connection.independent_replies`, which protects the batch if a cluster
-  /// redirects some commands to a node that fails. With that flag, only the replies to the
-  /// redirected commands are lost.
-  [[nodiscard]] Step begin(Connection& connection) {
-    connection.independent_replies = true;
-    return send(connection);
-  }
+  /// step.
+  [[nodiscard]] Step begin(Connection& connection) { return send(connection); }
   /// Handles the replies to commands(), and returns the next step. Throws Failure to fail the
   /// attempt.
   [[nodiscard]] virtual Step on_replies(Connection& connection, const Replies& replies) = 0;
@@ -277,6 +275,13 @@ class ReleaseDriver final : public BatchDriver {
   bool is_complete_ = false;
 };
 
+/// How long releases that no caller awaits may delay the shutdown of a Client. The defaults allow
+/// for a few round trips to a distant server.
+struct FlushTimes {
+  milliseconds reading{1000};    // for the replies that are pending
+  milliseconds resending{1000};  // for the queued releases; with zero, they are not sent
+};
+
 /// Runs the blocking operations of one Client, with reconnects and retries, and owns the Client's
 /// connection pool.
 ///
@@ -322,9 +327,7 @@ class OperationRunner final : private ConnectionUser {
           if (!connection) connection = connect();
           if (!limits.is_for_holder && set_aside(connection)) connection = take_idle(limits);
           if (!connection) connection = connect();
-          begin_use(*connection, limits.slot);
-          connection->begin_operation(limits.deadline.at(), limits.cancellation,
-                                      limits.monitored_wait);
+          begin_use(*connection, limits);
           auto result = work(*connection);
           outages_.end(connection->server());
           return_to_pool(std::exchange(connection, nullptr));
@@ -420,18 +423,17 @@ class OperationRunner final : private ConnectionUser {
   /// Returns the Reservations, which record the connection that is kept aside on each server for
   /// renewals, probes and releases.
   [[nodiscard]] Reservations& reservations() noexcept { return reservations_; }
-  /// Stores this runner in `connection.user`, and `slot` in `connection.slot`. Call it before each
-  /// operation. If the operation begins a long wait, the connection then notifies this runner,
-  /// which reserves a connection to the server of that slot for the probes.
-  void begin_use(Connection& connection, Slot slot) noexcept {
-    connection.user = this;
-    connection.slot = slot;
+  /// Assigns `connection` to the operation with these `limits`.
+  void begin_use(Connection& connection, const OperationLimits& limits) {
+    connection.set_user(*this);
+    connection.begin_operation({limits.deadline.at(), limits.cancellation, limits.monitored_wait,
+                                limits.slot, limits.has_independent_replies});
   }
   /// Makes `connection` the one that is kept aside for renewals, probes and releases on its server,
   /// and marks it as in use. Returns true if it did. Returns false if the server already has a
   /// reserved connection, or if the Client has no held lock and no long wait.
   bool reserve(Connection& connection) {
-    connection.user = this;
+    connection.set_user(*this);
     if (!reservations_.reserve(connection)) return false;
     lend_reserved(connection);
     return true;
@@ -503,8 +505,7 @@ class OperationRunner final : private ConnectionUser {
     if (connection->is_half_closed() && connection->is_in_sync())
       return closing_.keep({std::move(connection), Time::clock::now()});
     if (!is_sound(*connection)) return close(std::move(connection));
-    connection->begin_operation();
-    connection->is_proven = true;
+    connection->end_operation();
     const bool is_usable = connection->usable();
     pool_.keep({std::move(connection), Time::clock::now()});
     if (is_reserved && is_usable) reservations_.wake_queued();
@@ -611,7 +612,7 @@ class OperationRunner final : private ConnectionUser {
     while (const auto key =
                pending_releases_.find_due(now, [](const PendingRelease&) { return true; })) {
       OperationLimits limits{milliseconds::zero(), deadline, nullptr, topology_->slot_of(*key)};
-      limits.is_for_holder = true;
+      limits.is_for_holder = limits.has_independent_replies = true;
       ReleaseDriver drive{pending_releases_, *topology_, limits.slot};
       const auto send = [&](Connection& connection) {
         auto step = drive.begin(connection);
@@ -630,27 +631,14 @@ class OperationRunner final : private ConnectionUser {
     }
   }
 
-  /// Records that the server is a node of a QuorumLock, with this health record. Call it before
-  /// drain_all(true).
-  void set_node_health(std::shared_ptr<const NodeHealth> health) noexcept {
-    node_health_ = std::move(health);
-  }
-
   /// Finishes the outstanding releases when the Client shuts down: reads the pending replies, and
   /// sends the pending releases once more. Blocks, and throws nothing.
   ///
-  /// A release whose result a caller awaits gets the usual timeouts. For the others, reading and
-  /// sending each take a second at most. If `is_node` is true, the server is a node of a QuorumLock
-  /// and may well be down. The others then get only a few round-trip times, and are not resent if
-  /// the node is known to be failing.
-  void drain_all(bool is_node) {
+  /// A release whose result a caller awaits gets the usual timeouts. The others get `times`.
+  void drain_all(const FlushTimes& times = {}) {
     const auto now = Time::clock::now();
     try {
-      const bool is_failing = is_node && node_health_->failure();
-      const auto brief =
-          is_node ? node_health_->round_trips.reply_timeout(longest_shutdown_delay, shortest_end)
-                  : longest_shutdown_delay;
-      const auto default_time = is_failing ? moment : std::min(endpoint_.command_timeout, brief);
+      const auto default_time = std::min(endpoint_.command_timeout, times.reading);
       for (auto* const pool : {&pool_, &closing_}) {
         for (auto& [connection, since] : pool->take_all([](const Pool::Idle&) { return true; })) {
           const auto time =
@@ -659,8 +647,8 @@ class OperationRunner final : private ConnectionUser {
         }
       }
       const bool is_awaited = pending_releases_.hurry();
-      if (is_failing && !is_awaited) return;
-      deliver(is_awaited ? never : after(Time::clock::now(), brief));
+      if (times.resending == milliseconds::zero() && !is_awaited) return;
+      deliver(is_awaited ? never : after(Time::clock::now(), times.resending));
     } catch (const std::exception&) {  // out of memory
     }
   }
@@ -670,13 +658,6 @@ class OperationRunner final : private ConnectionUser {
   static constexpr milliseconds drain_after{50};
   /// The interval at which drain_idle() runs while replies are pending.
   static constexpr milliseconds drain_interval{100};
-  /// How long drain_all() waits for the replies of a node that is known to be failing.
-  static constexpr milliseconds moment{20};
-  /// How long releases that no caller awaits may delay the shutdown of a Client. It allows for a
-  /// few round trips to a distant server.
-  static constexpr milliseconds longest_shutdown_delay{1000};
-  /// The minimum time that drain_all() gives to releases on a QuorumLock node that seems to work.
-  static constexpr milliseconds shortest_end{100};
 
   /// Called before `connection` asks the server to block for `wait`. Does nothing if `wait` is at
   /// most the probe interval. Otherwise registers the long wait in Reservations, and makes sure
@@ -695,7 +676,7 @@ class OperationRunner final : private ConnectionUser {
     if (reservations_.has(server) || !plan_) return;
     {
       const std::lock_guard guard{unreserved_mutex_};
-      unreserved_.push_back(connection.slot);
+      unreserved_.push_back(connection.operation().slot);
     }
     plan_();
   }
@@ -715,10 +696,7 @@ class OperationRunner final : private ConnectionUser {
   /// Records that the reserved `connection` is in use, and should be idle again within one reply
   /// timeout. Operations that need the connection queue for it until then.
   void lend_reserved(const Connection& connection) noexcept {
-    const auto reply_timeout =
-        connection.round_trips ? connection.round_trips->reply_timeout(endpoint_.command_timeout)
-                               : endpoint_.command_timeout;
-    reservations_.lend(connection, after(Time::clock::now(), reply_timeout));
+    reservations_.lend(connection, after(Time::clock::now(), connection.reply_timeout()));
   }
   /// Returns a reserved connection to the pool, and wakes the operations that are queued for it.
   void keep_reserved(Pool::Idle idle) {
@@ -815,7 +793,6 @@ class OperationRunner final : private ConnectionUser {
   /// Half-closed connections that wait for the server to close them. Operations never use them.
   Pool closing_{std::numeric_limits<std::size_t>::max()};
   ReleaseQueue pending_releases_;
-  std::shared_ptr<const NodeHealth> node_health_;  // null unless a QuorumLock uses the server
   Outages outages_;
   /// The time at which a failed connection was last closed.
   std::atomic<Time> latest_failure_{Time::min()};

@@ -60,9 +60,9 @@ class PendingConnection : Pinned {
   enum class Purpose : unsigned char {
     /// The master of a slot, for ordinary operations.
     master,
-    /// A node of a QuorumLock. It must also answer a PING, because even a frozen server accepts
-    /// connections.
-    quorum_node,
+    /// The endpoint's only server, for a caller that must know that the server replies. It must
+    /// answer a PING, because even a frozen server accepts connections.
+    pinged_server,
     /// An ASK target: the cluster node to which a slot is migrating.
     ask_target,
     /// A sentinel or a cluster node that is asked where the masters are.
@@ -217,7 +217,8 @@ class PendingConnection : Pinned {
       endpoint_ = topology_.discovery_endpoint(server_);
     } else {
       endpoint_ = topology_.at(server_);
-      if (purpose_ != Purpose::quorum_node) identity_check_ = topology_.identity_check_for(server_);
+      if (purpose_ != Purpose::pinged_server)
+        identity_check_ = topology_.identity_check_for(server_);
     }
     const bool is_sentinel = purpose_ == Purpose::discovery && !topology_.is_cluster();
     if (!auth_load_) auth_load_ = topology_.prepare(endpoint_, is_sentinel);
@@ -277,7 +278,7 @@ class PendingConnection : Pinned {
     state_ = State::setup;
     auto commands = setup_commands(endpoint_);
     setup_count_ = commands.size();
-    pings_ = purpose_ == Purpose::quorum_node || topology_.must_answer_ping() ||
+    pings_ = purpose_ == Purpose::pinged_server || topology_.must_answer_ping() ||
              endpoint_.credentials;  // the callback may have returned no credentials
     if (pings_) commands.add({"PING"});
     if (!identity_check_.question().empty()) commands.add_again(identity_check_.question(), 0);
@@ -346,12 +347,12 @@ class PendingConnection : Pinned {
     topology_.was_open_ = true;
     const bool is_ask_target = purpose_ == Purpose::ask_target;
     const bool may_redirect = topology_.is_cluster() && !is_ask_target;
-    connection_->round_trips = topology_.round_trips_of(server_);
-    connection_->round_trips->add(round_trip_);
+    const auto round_trips = topology_.round_trips_of(server_);
+    round_trips->add(round_trip_);
     connection_->bind_to(
-        server_, may_redirect ? &topology_ : nullptr,
+        server_, round_trips, may_redirect ? &topology_ : nullptr,
         purpose_ == Purpose::master ? topology_.trust(server_, connection_->socket()) : nullptr);
-    connection_->is_ask_target = is_ask_target;
+    if (is_ask_target) connection_->mark_as_ask_target();
     if (!is_ask_target) topology_.count_new();
     return std::move(connection_);
   }

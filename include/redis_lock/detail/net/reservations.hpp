@@ -13,7 +13,6 @@
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
-#include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/endpoint.hpp>
 
@@ -61,7 +60,7 @@ class Reservations : Pinned {
     const std::lock_guard guard{mutex_};
     if (find(connection.server())) return false;
     reserved_.push_back({&connection, Time::min()});
-    connection.duty = Connection::Duty::reserved;
+    connection.set_duty(Connection::Duty::reserved);
     return true;
   }
   /// Returns whether a connection to `server` is reserved, whether it is idle or in use.
@@ -98,14 +97,15 @@ class Reservations : Pinned {
     const std::lock_guard guard{mutex_};
     waits_.push_back(&connection);
     ++users_;
-    connection.duty = Connection::Duty::waiting;
+    connection.set_duty(Connection::Duty::waiting);
   }
   /// Ends the reservation of `connection`, or its registration as a long wait. If a reservation
   /// ends, calls the `wake` functions that queue() has registered. Does not restart any long wait.
   /// Call it before the socket is closed.
   void forget(Connection& connection) noexcept {
-    const auto duty = std::exchange(connection.duty, Connection::Duty::none);
+    const auto duty = connection.duty();
     if (duty == Connection::Duty::none) return;
+    connection.set_duty(Connection::Duty::none);
     std::unique_lock guard{mutex_};
     if (duty == Connection::Duty::waiting) {
       waits_.erase(std::find(waits_.begin(), waits_.end(), &connection));
@@ -120,12 +120,10 @@ class Reservations : Pinned {
   /// Forgets a `connection` that has failed. If it was reserved, shuts down the connections of the
   /// long waits on its server. Each wait then reconnects, as after any broken connection.
   void lose(Connection& connection) noexcept {
-    if (connection.duty == Connection::Duty::reserved) {
+    if (connection.is_reserved()) {
       const std::lock_guard guard{mutex_};
       for (auto* const wait : waits_) {
-        if (wait->server() != connection.server()) continue;
-        wait->is_interrupted = true;
-        system::shut_down(wait->socket());
+        if (wait->server() == connection.server()) wait->interrupt();
       }
     }
     forget(connection);

@@ -26,6 +26,7 @@
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/handshake.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/net/idle_connections.hpp>
 #include <redis_lock/detail/net/socket_connector.hpp>
 #include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
@@ -395,7 +396,7 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   /// migrates, most commands of a waiter are redirected. `connection` may be null.
   void keep_ask_connection(std::unique_ptr<Connection> connection) {
     if (!connection || !connection->usable()) return;
-    connection->begin_operation();
+    connection->end_operation();
     ask_connections_.keep({std::move(connection), Time::clock::now()});
   }
   /// Closes the connections to ASK targets that have been idle for too long. Returns the time at

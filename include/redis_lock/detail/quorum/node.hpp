@@ -24,9 +24,9 @@
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/pending_connection.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/pending_release.hpp>
+#include <redis_lock/detail/quorum/node_health.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/error.hpp>
 
@@ -92,16 +92,13 @@ class Node : Pinned {
     backing_off    // the server has failed, and the next attempt has not started yet
   };
 
-  /// Creates the node for the server of one Client, and registers its NodeHealth with that Client's
-  /// `runner`. Does not connect.
+  /// Creates the node for the server of one Client. Does not connect.
   Node(OperationRunner& runner, std::shared_ptr<Topology> topology, std::shared_ptr<Loop> loop,
        Endpoint endpoint)
       : runner_(runner),
         topology_(std::move(topology)),
         loop_(std::move(loop)),
-        endpoint_(std::move(endpoint)) {
-    runner_.set_node_health(health_);
-  }
+        endpoint_(std::move(endpoint)) {}
 
   /// Aborts the running attempts to connect, and waits for any step of theirs that is in progress.
   ~Node() {
@@ -123,7 +120,7 @@ class Node : Pinned {
       auto idle = runner_.lend({});
       if (!idle) break;
       if (!is_overdue(*idle)) {
-        idle->health = health_;
+        idle->set_observer(health_);
         return idle;
       }
       keep_late(std::move(idle));
@@ -218,7 +215,7 @@ class Node : Pinned {
   /// the back-off is reset.
   void give_up(std::unique_ptr<Connection> connection, const Failure& failure) noexcept {
     health_->failed(RequestKind::connect, failure);
-    const bool was_good = connection->is_proven;
+    const bool was_good = connection->has_served_an_operation();
     runner_.close(std::move(connection));
     const std::lock_guard guard{mutex_};
     if (was_good) {
@@ -326,8 +323,9 @@ class Node : Pinned {
       try {
         auto& topology = *node_.topology_;
         if (!pending_connection_)
-          pending_connection_ = new_shared<PendingConnection>(
-              topology, PendingConnection::Purpose::quorum_node, Address{}, loop.waker_for(*this));
+          pending_connection_ =
+              new_shared<PendingConnection>(topology, PendingConnection::Purpose::pinged_server,
+                                            Address{}, loop.waker_for(*this));
         opened = topology.advance(pending_connection_);
         if (!opened)
           return loop.wait_for(*this, pending_connection_->polled(), pending_connection_->due());
@@ -365,7 +363,7 @@ class Node : Pinned {
   /// still running. Otherwise marks the server as down, starts the back-off, and notifies all
   /// waiting callers.
   void end(ConnectJob& attempt, std::unique_ptr<Connection> opened) noexcept {
-    if (opened) opened->health = health_;
+    if (opened) opened->set_observer(health_);
     loop_->remove(attempt);
     std::set<std::shared_ptr<ConnectNotifier>> waiting;
     {

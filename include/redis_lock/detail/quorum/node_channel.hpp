@@ -321,7 +321,7 @@ class NodeChannel {
       commands_.add({"SET", keys.lock, asked.request.id, "NX", "PX", expire});
       // Check that the server runs scripts, without which the lock could never be released. The
       // release script is called without an id, which can match no holder.
-      if (!connection_->capabilities.runs_scripts)
+      if (!connection_->capabilities().runs_scripts)
         commands_.add({"eval", release_script.text, "2", keys.lock, keys.signal});
       if (asked.request.asks_holder) commands_.add({"GET", keys.lock}).add({"PTTL", keys.lock});
     }
@@ -332,7 +332,7 @@ class NodeChannel {
   /// timers in wait_. Raises `asked.request.wait` to the longest time that the server may block.
   void add_wait(PendingRequest& asked) {
     const auto& keys = *asked.lease->keys;
-    const bool whole_seconds = connection_->capabilities.whole_seconds;
+    const bool whole_seconds = connection_->capabilities().whole_seconds;
     auto& wait = asked.request.wait;
     if (whole_seconds) wait = std::chrono::ceil<std::chrono::seconds>(wait);
     // While the lock is held, a signal from an earlier release is stale, and would end the BLPOP
@@ -347,6 +347,11 @@ class NodeChannel {
     wait_.silent_until = asked.request.sent + longest_silence;
   }
 
+  /// Returns a request that NodeHealth records as `kind`. Another caller may use the connection
+  /// before the replies have arrived, unless the request blocks in the server.
+  [[nodiscard]] static SentRequest labelled(RequestKind kind, ReleasePtr release = nullptr) {
+    return {kind == RequestKind::wait, std::move(release), static_cast<int>(kind)};
+  }
   /// Tells the connection which replies to expect for `asked`, and sends `bytes`.
   ///
   /// NodeHealth records the SET and the scripting check as RequestKind::vote, even if a GET and a
@@ -355,11 +360,12 @@ class NodeChannel {
   void send(PendingRequest& asked, std::string_view bytes) {
     const auto sent = asked.request.sent;
     if (asked.request.kind == Kind::take && asked.request.asks_holder) {
-      asked.from = connection_->send({}, asked.count - holder_replies, sent, RequestKind::vote);
-      (void)connection_->send(bytes, holder_replies, sent, asked.kind);
-    } else {
       asked.from =
-          connection_->send(bytes, asked.count, sent, asked.kind, std::move(asked.release));
+          connection_->send({}, asked.count - holder_replies, sent, labelled(RequestKind::vote));
+      (void)connection_->send(bytes, holder_replies, sent, labelled(asked.kind));
+    } else {
+      asked.from = connection_->send(bytes, asked.count, sent,
+                                     labelled(asked.kind, std::move(asked.release)));
     }
   }
 
@@ -409,16 +415,16 @@ class NodeChannel {
     if (done.kind == RequestKind::wait) {
       if (next->is_error()) refusal = &*next;
       const auto how = blpop_result_of(*++next);
-      if (how == BlpopResult::refused_fraction) connection_->capabilities.whole_seconds = true;
+      if (how == BlpopResult::refused_fraction) connection_->capabilities().whole_seconds = true;
       if (how == BlpopResult::refused && next->is_error()) refusal = &*next;
       ++next;
     }
     expect(*next, next->is_ok() || next->is_nil(), "SET");
-    if (!connection_->capabilities.runs_scripts) {
+    if (!connection_->capabilities().runs_scripts) {
       const auto& check = next[1];
       if (is_about_missing_scripts(check) || is_about_several_slots(check)) throw failure_of(check);
     }
-    connection_->capabilities.runs_scripts = true;
+    connection_->capabilities().runs_scripts = true;
     if (next->is_ok()) return {ScriptResult::ok};
     if (refusal) throw failure_of(*refusal);
     if (!done.request.asks_holder) return {ScriptResult::other_holder};

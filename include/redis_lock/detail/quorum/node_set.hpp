@@ -42,6 +42,15 @@ struct QuorumClientState final : ClientState::QuorumHook {
   /// Moves the node's unused connections into the Client's pool: see Node::share_connections().
   void maintain() override { node.share_connections(); }
 
+  /// A node may well be down while its QuorumLocks work. So it gets only a few round-trip times. If
+  /// it is known to be failing, it gets only a moment, and no release is resent.
+  [[nodiscard]] FlushTimes flush_times() const noexcept override {
+    if (node.health().is_failing()) return {milliseconds{20}, milliseconds::zero()};
+    const auto time =
+        node.health().round_trips.reply_timeout(FlushTimes{}.reading, milliseconds{100});
+    return {time, time};
+  }
+
   Node node;
   std::mutex mutex;
   /// The NodeSets whose first node is this Client. Guarded by `mutex`.

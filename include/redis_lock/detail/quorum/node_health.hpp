@@ -1,0 +1,143 @@
+#pragma once
+
+// What QuorumLock::nodes() reports about one node.
+
+#include <algorithm>
+#include <array>
+#include <atomic>
+#include <cstddef>
+#include <exception>
+#include <mutex>
+#include <optional>
+#include <string>
+
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/net/pipeline.hpp>
+#include <redis_lock/detail/net/statistics.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/error.hpp>
+#include <redis_lock/reply.hpp>
+
+namespace redis_lock::detail {
+
+/// The kinds of request that a QuorumLock sends to a node. They are tracked separately, because the
+/// ACL of the Redis user may allow one kind and refuse another.
+enum class RequestKind : unsigned char { connect, vote, wait, query_holder, extend, release };
+
+/// Returns whether `reply` is an error that refuses the request. NOSCRIPT, UNBLOCKED and the
+/// rejection of a fractional timeout are normal parts of the protocol, and do not count.
+[[nodiscard]] inline bool is_refusal(const Reply& reply) {
+  return reply.is_error() && !reply.is_error("NOSCRIPT") && !reply.is_error("UNBLOCKED") &&
+         !contains_text(reply, "timeout is not an integer");
+}
+
+/// Which kinds of request are failing on one node of a QuorumLock, since when, and why. Safe to
+/// share between threads.
+class NodeHealth final : public ReplyObserver {
+ public:
+  /// The latest failure of a kind of request, and the time since which that kind has been failing.
+  struct Record {
+    Time since;
+    errc code;
+    std::string text;
+    Failure::Kind kind;
+  };
+
+  /// Records `failure` as the latest failure of this kind of request. If that kind was already
+  /// failing, keeps the time since which it has been.
+  void failed(RequestKind request, const Failure& failure) noexcept {
+    failed(request, failure.code(), failure.what(),
+           failure.is_transient() ? Failure::Kind::transient : Failure::Kind::final);
+  }
+  /// Records the latest failure of this kind of request, from its parts, so that the caller need
+  /// not construct a Failure. If that kind was already failing, keeps the time since which it has
+  /// been.
+  void failed(RequestKind request, errc code, const char* text, Failure::Kind kind) noexcept {
+    try {
+      const std::lock_guard guard{mutex_};
+      auto& record = failures_[index(request)];
+      record = Record{record ? record->since : Time::clock::now(), code, text, kind};
+      has_failures_ = true;
+    } catch (const std::exception&) {  // out of memory: the failure is not recorded
+    }
+  }
+
+  /// Records that `request` has succeeded, and clears its failure. A release also clears the
+  /// failure of an extension, which needs fewer permissions. A vote also clears all transient
+  /// failures, because a server that votes has recovered.
+  void worked(RequestKind request) noexcept {
+    if (!has_failures_) return;
+    const std::lock_guard guard{mutex_};
+    failures_[index(request)].reset();
+    if (request == RequestKind::release) failures_[index(RequestKind::extend)].reset();
+    for (auto& failure : failures_) {
+      if (request == RequestKind::vote && failure && failure->kind == Failure::Kind::transient)
+        failure.reset();
+    }
+    has_failures_ = std::any_of(failures_.begin(), failures_.end(),
+                                [](const auto& failure) { return failure.has_value(); });
+  }
+
+  [[nodiscard]] bool is_failing() const noexcept { return has_failures_; }
+  /// Returns the node's first failure in the order of RequestKind, or nothing if the node works.
+  /// The text starts with the kind of request, and `since` is the earliest of all its failures.
+  [[nodiscard]] std::optional<Record> failure() const {
+    const std::lock_guard guard{mutex_};
+    std::optional<Record> found;
+    for (std::size_t i = 0; i < requests; ++i) {
+      const auto& failure = failures_[i];
+      if (!failure) continue;
+      if (!found) {
+        found = failure;
+        found->text.insert(0, names[i]);
+      }
+      found->since = std::min(found->since, failure->since);
+    }
+    return found;
+  }
+  /// Returns the recorded failure to connect, or a generic timeout message if none is recorded.
+  [[nodiscard]] Failure connect_failure() const {
+    const std::lock_guard guard{mutex_};
+    if (const auto& failure = failures_[index(RequestKind::connect)])
+      return {failure->code, failure->text, failure->kind};
+    return {errc::connection_failed, "no connection within the timeout", Failure::Kind::transient};
+  }
+
+  /// Records that the node is reachable, which any reply shows. A release, or a request whose label
+  /// is a RequestKind, also counts as failed if any of its replies is a refusal, and as working if
+  /// none is.
+  void on_reply(SentRequest& request, const Reply& reply, bool is_last) override {
+    worked(RequestKind::connect);
+    if (!request.label && !request.release) return;
+    const auto kind =
+        request.label ? static_cast<RequestKind>(*request.label) : RequestKind::release;
+    if (is_refusal(reply)) {
+      request.was_refused = true;
+      failed(kind, failure_of(reply));
+    } else if (is_last && !request.was_refused) {
+      worked(kind);
+    }
+  }
+
+  RoundTrips round_trips;
+
+ private:
+  static constexpr std::size_t requests = 6;
+  static constexpr std::array<const char*, requests> names{
+      "connecting: ", "asking for a lock: ", "waiting: ", "asking for the holder: ",
+      "extending: ",  "releasing: "};
+
+  /// Returns the position of this kind of request in `failures_` and in `names`.
+  [[nodiscard]] static constexpr std::size_t index(RequestKind request) noexcept {
+    return static_cast<std::size_t>(request);
+  }
+
+  mutable std::mutex mutex_;  // guards `failures_`
+  std::array<std::optional<Record>, requests> failures_;
+  /// True if failures_ holds a record. Written with mutex_ held, and read without it, so that a
+  /// healthy node's replies take no mutex.
+  std::atomic<bool> has_failures_{false};
+};
+
+}  // namespace redis_lock::detail
