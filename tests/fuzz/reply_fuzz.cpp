@@ -18,10 +18,10 @@
 
 #include <fcntl.h>
 
-#include <redis_lock/detail/net/borrowed_connection.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/net/async_operation.hpp>
+#include <redis_lock/detail/net/borrowed_connection.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/pending_connection.hpp>

@@ -2,10 +2,10 @@
 
 #include <gmock/gmock.h>
 
-#include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>
+#include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/reply.hpp>
 
 #include "replies.hpp"

@@ -5,10 +5,10 @@
 
 #include <gtest/gtest.h>
 
-#include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>
+#include <redis_lock/detail/net/reply_wait.hpp>
 
 #include "socket_pair.hpp"
 #include "support/child.hpp"
