@@ -406,6 +406,12 @@ TEST_F(Recipes, CustomersGetNoStalePrice) {
       {"dogpile", "", "SELECT DISTINCT told FROM quote WHERE time = 'after'", "101;"});
 }
 
+TEST_F(Recipes, RevokedTokenIsReplaced) {
+  Recipe recipe{"token", "", "SELECT DISTINCT accepted FROM outcome", "1;"};
+  recipe.survives_failover = true;
+  expect_no_damage_but_without({"discard"}, recipe);
+}
+
 TEST_F(Recipes, ReadersShowNoHalves) {
   expect_no_damage_but_without(
       {"check", "script"}, {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
