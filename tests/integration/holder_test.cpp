@@ -3,7 +3,7 @@
 
 #include <deque>
 
-#include <redis_lock/detail/quorum/quorum_state.hpp>
+#include <redis_lock/detail/quorum/node_request.hpp>
 
 #include "roles.hpp"
 
@@ -168,8 +168,8 @@ TEST_P(Holder, CountsAndReportsEachStep) {
   const auto ids = servers.ids();
   ASSERT_THAT(ids, ElementsAre(HasSubstr("host-1:")));
   // A slow node of a QuorumLock may have its key from a second SET, whose id has another number.
-  const auto id = role == Role::quorum ? redis_lock::detail::QuorumState::numbered(ids.front(), 0)
-                                       : ids.front();
+  const auto id =
+      role == Role::quorum ? redis_lock::detail::with_set_number(ids.front(), 0) : ids.front();
   EXPECT_FALSE(rival.try_once());
   EXPECT_FALSE(rival.try_for(1ms));
   EXPECT_FALSE(user.release());

@@ -160,6 +160,8 @@ class QuorumSimulation {
     bool counts = false;
   };
   struct Process {
+    Process(std::size_t node_count, milliseconds lease) : leases(node_count, lease) {}
+
     Leases leases;
     std::vector<Connection> to;
     Duration work{}, rest{};
@@ -227,7 +229,7 @@ class QuorumSimulation {
   }
 
   void add_process(std::size_t number) {
-    Process process{Leases{nodes_.size(), lease_}, {}, {}, {}};
+    auto& process = processes_.emplace_back(nodes_.size(), lease_);
     const bool may_be_far = lease_ > milliseconds{1000};
     const Duration most = milliseconds{may_be_far ? 50 : 10};
     const auto base =
@@ -255,7 +257,6 @@ class QuorumSimulation {
       process.work = 2 * lease_;  // so that leases end while it works
     if (has_one_holder())
       process.work = number == 0 ? Duration{std::chrono::hours{1}} : milliseconds{5};
-    processes_.push_back(std::move(process));
   }
 
   // The network:
@@ -336,7 +337,7 @@ class QuorumSimulation {
       return in(probe_interval, [=, this] { check_timeout(i, sent); });
     process.leases.on_overdue(i);
     if (sent.request.kind == Kind::queue && process.leases.id() == sent.request.id)
-      process.leases.abort_blpop();
+      process.leases.waiter().abort_blpop();
     advance(sent.process);
   }
 
@@ -493,7 +494,7 @@ class QuorumSimulation {
       if (process.to[i].is_open) due = std::min(due, leases.next_request_at(i));
     }
     if (leases.phase() == Phase::held)
-      due = std::min({due, leases.held_until(), process.renewed_at + lease_ / 3});
+      due = std::min({due, leases.rule().held_until(), process.renewed_at + lease_ / 3});
     if (leases.phase() == Phase::no_majority &&
         !std::exchange(process.pauses, true))  // no majority works
       schedule(p, now_ + milliseconds{50}, [=, this] { call_again(p); });
@@ -524,10 +525,12 @@ class QuorumSimulation {
     process.pauses = false;
     if (process.polls) {
       const auto timeout = regime_ == Regime::maintenance ? milliseconds{300} : milliseconds{30};
-      process.leases.set_deadline(now_ + (chance(30) ? milliseconds{0} : timeout), now_);
+      process.leases.waiter().set_deadline(now_ + (chance(30) ? milliseconds{0} : timeout), now_);
     }
-    // This process has a new lock object each time, and now and then new Clients, too.
-    if (p % 3 == 2) process.leases.memory = {process.leases.memory.was_contended && chance(50), {}};
+    // This process forgets its suspects each time, and now and then the contention, too.
+    if (p % 3 == 2)
+      process.leases.waiter().memory = {process.leases.waiter().memory.was_contended && chance(50),
+                                        {}};
     process.leases.acquire(ids_, now_);
     advance(p);
   }
@@ -544,23 +547,25 @@ class QuorumSimulation {
   // The judge:
 
   [[nodiscard]] bool holds(const Process& process) const {
-    return process.leases.phase() == Phase::held && now_ < process.leases.held_until();
+    return process.leases.phase() == Phase::held && now_ < process.leases.rule().held_until();
   }
   [[nodiscard]] bool has_majority(const Process& process) const {
     std::size_t keys = 0;
     for (std::size_t i = 0; i < nodes_.size(); ++i)
       keys += now_ < nodes_[i].end && !nodes_[i].key.empty() &&
-                      nodes_[i].key == process.leases.nodes()[i].id
+                      nodes_[i].key == process.leases.nodes()[i].key.id()
                   ? 1U
                   : 0U;
-    return keys >= process.leases.majority();
+    return keys >= redis_lock::detail::majority_of(nodes_.size());
   }
   /// Checks what the process makes of a request that has made or found its key.
   void judge_key(std::size_t i, const Sent& sent, const Found& found) {
     auto& process = processes_[sent.process];
     const auto& node = process.leases.nodes()[i];
-    if (!node.has_key || node.id != sent.request.id || sent.request.kind == Kind::release) return;
-    if (node.certain_until > found.end) fail("a lease is relied on after its end");
+    if (!node.key.exists() || node.key.id() != sent.request.id ||
+        sent.request.kind == Kind::release)
+      return;
+    if (node.key.certain_until() > found.end) fail("a lease is relied on after its end");
     process.to[i].key = found;
   }
   /// Checks that a key counts only when a majority was found unbroken after its grant.
@@ -576,7 +581,7 @@ class QuorumSimulation {
     for (std::size_t pass = 0; pass <= nodes_.size(); ++pass) {  // one may confirm the next
       for (std::size_t i = 0; i < nodes_.size(); ++i) {
         auto& to = process.to[i];
-        const bool counts = leases.counts(leases.nodes()[i]);
+        const bool counts = leases.rule().counts(leases.nodes()[i].key);
         to.counts = counts && (to.counts || may_count(to));
         if (counts && !to.counts && pass == nodes_.size()) fail("a key counts too early");
       }
@@ -600,11 +605,12 @@ class QuorumSimulation {
     if (process.leases.phase() != Phase::held) return;
     if (std::exchange(process.wants, false)) begin_to_hold(p);
     judge_joins(process);
-    if (process.broken_at != never && process.leases.held_until() > process.broken_at + lease_)
+    if (process.broken_at != never &&
+        process.leases.rule().held_until() > process.broken_at + lease_)
       fail("a lock that another process has held in between seems never lost");
     const auto verdict = process.leases.majority_result();
-    const bool is_lost =
-        now_ >= process.leases.held_until() || (verdict && redis_lock::detail::is_lost(*verdict));
+    const bool is_lost = now_ >= process.leases.rule().held_until() ||
+                         (verdict && redis_lock::detail::is_lost(*verdict));
     if (!is_lost || process.held_since == Time{}) return;
     ++process.losses;
     trace(": ", p, " has lost it");
@@ -618,16 +624,16 @@ class QuorumSimulation {
     process.leases.renew_until(never);
     ++process.turns;
     for (std::size_t i = 0; i < nodes_.size(); ++i)
-      process.to[i].counts = process.leases.nodes()[i].has_key;
+      process.to[i].counts = process.leases.nodes()[i].key.exists();
     if (regime_ == Regime::fair) judge_order(p);
     if (regime_ == Regime::paused) judge_vacancy();
     vacant_since_ = never;
     const auto& all = process.leases.nodes();
     const auto gives_no_more = [](const auto& node) { return node.late_grants > 1; };
-    if (process.leases.held_until() - now_ < lease_ / 3 &&
+    if (process.leases.rule().held_until() - now_ < lease_ / 3 &&
         std::none_of(all.begin(), all.end(), gives_no_more))
       fail("little is left of a new lease");
-    const auto is_claim = [](const auto& node) { return node.is_claim; };
+    const auto is_claim = [](const auto& node) { return node.key.is_claim(); };
     if (regime_ == Regime::fair && std::any_of(all.begin(), all.end(), is_claim))
       fail("a claim was not extended");
     for (std::size_t q = 0; q < processes_.size(); ++q) {
@@ -730,7 +736,7 @@ class QuorumSimulation {
     auto& process = processes_[p];
     const auto& mine = process.leases.nodes();
     const auto is_voting = [](const auto& node) {
-      return node.has_key || node.pending_write == Kind::take;
+      return node.key.exists() || node.key.pending_write() == Kind::take;
     };
     if (process.is_paused || !process.wants || vacant_since_ != never ||
         std::any_of(mine.begin(), mine.end(), is_voting) ||
@@ -782,7 +788,7 @@ class QuorumSimulation {
   Time now_{std::chrono::seconds{1}};
   std::uint64_t steps_ = 0, count_ = 0, faults_ = 0;
   std::vector<Node> nodes_;
-  std::vector<Process> processes_;
+  std::deque<Process> processes_;
   std::priority_queue<Event> events_;
   Duration slowest_{};
   Time vacant_since_ = never;  // when the latest holder released the lock; never: it is held

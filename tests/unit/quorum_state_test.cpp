@@ -3,6 +3,7 @@
 #include <array>
 #include <cstdlib>
 #include <memory>
+#include <type_traits>
 
 #include <gtest/gtest.h>
 
@@ -18,6 +19,30 @@ using redis_lock::detail::NodeRequest;
 using redis_lock::detail::QuorumState;
 using redis_lock::detail::ScriptResult;
 using redis_lock::detail::Time;
+
+// The waiter can reach a NodeKey, so it must not be able to replace one with a better one.
+static_assert(!std::is_copy_assignable_v<redis_lock::detail::NodeKey>);
+static_assert(!std::is_move_assignable_v<redis_lock::detail::NodeKey>);
+
+TEST(MajorityRules, GrantTheLockOnlyForAMajorityOfCertainLeases) {
+  using Kind = NodeRequest::Kind;
+  const Time start{1s};
+  redis_lock::detail::MajorityRule rule{3};
+  const auto grant = [&](std::size_t node, Kind kind) {
+    const NodeRequest request{kind, "id", start, 3s};
+    rule.on_sent(node, request);
+    EXPECT_TRUE(rule.on_reply(node, request, true, start));
+  };
+  grant(0, Kind::take);
+  EXPECT_FALSE(rule.try_acquire(start)) << "one of three";
+  grant(1, Kind::queue);
+  EXPECT_FALSE(rule.try_acquire(start)) << "a claim is not a lease";
+  grant(1, Kind::extend);
+  EXPECT_FALSE(rule.try_acquire(start + 3s)) << "the leases have expired";
+  EXPECT_EQ(rule.held_until(), Time::min());
+  EXPECT_TRUE(rule.try_acquire(start));
+  EXPECT_EQ(rule.held_until(), start + redis_lock::detail::validity(3s));
+}
 
 /// A lock for which three nodes were just asked.
 class ThreeNodes : public ::testing::Test {
@@ -54,7 +79,7 @@ class QuorumStates : public ThreeNodes {
 
 TEST_F(QuorumStates, OfAMajorityHoldTheLockFromBeforeTheRequest) {
   EXPECT_EQ(leases.phase(), QuorumState::Phase::held);
-  EXPECT_EQ(leases.held_until(), start + redis_lock::detail::validity(3s));
+  EXPECT_EQ(leases.rule().held_until(), start + redis_lock::detail::validity(3s));
   EXPECT_EQ(leases.id(), asked[0].id);
 }
 
@@ -68,13 +93,14 @@ TEST_F(QuorumStates, CountWhenAMajorityIsConfirmedLaterThanTheirGrant) {
   answer(2, joins, grant, start + 1010ms);
   answer(0, one, grant, start + 1020ms);
   answer(1, two, grant, start + 1020ms);
-  EXPECT_FALSE(leases.counts(leases.nodes()[2])) << "these requests were under way before";
+  EXPECT_FALSE(leases.rule().counts(leases.nodes()[2].key))
+      << "these requests were under way before";
   EXPECT_LE(leases.next_request_at(0), start + 1200ms) << "the others are renewed early";
   const auto again = leases.take_request(0, start + 1200ms),
              last = leases.take_request(1, start + 1200ms);
   answer(0, again, grant, start + 1201ms);
   answer(1, last, grant, start + 1201ms);
-  EXPECT_TRUE(leases.counts(leases.nodes()[2]));
+  EXPECT_TRUE(leases.rule().counts(leases.nodes()[2].key));
   leases.extend(3s, start + 2300ms);
   answer(0, leases.take_request(0, start + 2300ms), gone, start + 2301ms);
   EXPECT_FALSE(leases.majority_result()) << "another node may lose the key";
@@ -89,7 +115,7 @@ TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
   leases.extend(3s, start + 200ms);
   answer(0, leases.take_request(0, start + 200ms), grant, start + 201ms);
   answer(1, leases.take_request(1, start + 200ms), grant, start + 201ms);
-  EXPECT_EQ(leases.held_until(), start + 200ms + redis_lock::detail::validity(1s));
+  EXPECT_EQ(leases.rule().held_until(), start + 200ms + redis_lock::detail::validity(1s));
 }
 
 TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {
@@ -106,20 +132,20 @@ TEST_F(QuorumStates, AreNotShortenedForOneThatJoins) {
   leases.extend(60s, start + 100ms);
   for (std::size_t i = 0; i < 3; ++i)
     answer(i, leases.take_request(i, start + 100ms), grant, start + 101ms);
-  const auto end = leases.held_until();
+  const auto end = leases.rule().held_until();
   for (std::size_t i = 0; i < 2; ++i) {
     ASSERT_LE(leases.next_request_at(i), start + 200ms);
     answer(i, leases.take_request(i, start + 200ms), grant, start + 201ms);
   }
-  EXPECT_TRUE(leases.counts(leases.nodes()[2]));
-  EXPECT_GE(leases.held_until(), end);
+  EXPECT_TRUE(leases.rule().counts(leases.nodes()[2].key));
+  EXPECT_GE(leases.rule().held_until(), end);
 }
 
 TEST_F(QuorumStates, WithoutRenewalGiveTheRestToOneThatJoins) {
   leases.renew_until(Time::min());
   ASSERT_LE(leases.next_request_at(2), start + 1s);
   const auto joins = leases.take_request(2, start + 1s);
-  EXPECT_EQ(joins.sent + joins.lease, leases.held_until());
+  EXPECT_EQ(joins.sent + joins.lease, leases.rule().held_until());
   answer(2, joins, grant, start + 1001ms);
   EXPECT_EQ(leases.next_request_at(), Time::max()) << "the others are not extended";
 }
@@ -196,14 +222,14 @@ TEST_F(WaiterOnNodes, KeepsItsPositionIfItsReadsMeetHandOffs) {
   read({"", "", ""}, leases.next_advance_at());
   read({"fourth", "", ""}, leases.next_advance_at());
   read({"fourth", "fourth", "fourth"}, leases.next_advance_at());
-  EXPECT_EQ(leases.queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_at(), 0U);
   EXPECT_EQ(leases.next_request_at(), Time::max()) << "nothing is released";
 }
 
 TEST_F(WaiterOnNodes, KeepsItsPositionDuringTheClaimOfAPausedWaiter) {
   (void)queue();
   for (const auto left : {4s, 3s}) read({"paused", "", ""}, leases.next_advance_at(), left);
-  EXPECT_EQ(leases.queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, LeavesTheQueueIfALeftoverKeyBlocksIt) {
@@ -223,16 +249,16 @@ TEST_F(WaiterOnNodes, ReadsANodeAgainThatWasDown) {
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
   ASSERT_EQ(leases.take_request(1, start + 1ms).kind, Kind::queue);
   read({"another", "another", "another"}, start + 3001ms);
-  EXPECT_EQ(leases.queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWait) {
   leases.on_failure(0, queue(), true, start + 2ms);
   read({"another", "another", "another"}, start + 2ms);
-  ASSERT_EQ(leases.queued_at(), 1U);
+  ASSERT_EQ(leases.waiter().queued_at(), 1U);
   ASSERT_EQ(leases.take_request(1, start + 2ms).kind, Kind::queue);
   read({"another", "another", "another"}, start + 3002ms);
-  EXPECT_EQ(leases.queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften) {
@@ -240,7 +266,7 @@ TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften)
   auto now = start + 2ms;
   for (; now < start + 10s; now += 1s) {
     read({"another", "another", "another"}, now);
-    if (leases.queued_at() == 0) break;
+    if (leases.waiter().queued_at() == 0) break;
     answer(1, leases.take_request(1, now), refusal, now + 1s);
   }
   EXPECT_EQ(now, start + 3002ms);
@@ -249,10 +275,10 @@ TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften)
 TEST_F(WaiterOnNodes, AwaitsTheConnectionToTheFirstNodeOnlyBriefly) {
   leases.set_reachability(0, QuorumState::Reachability::connecting, {});
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
-  EXPECT_EQ(leases.queued_at(), redis_lock::detail::no_node);
+  EXPECT_EQ(leases.waiter().queued_at(), redis_lock::detail::no_node);
   ASSERT_EQ(leases.next_advance_at(), start + 21ms);
   leases.advance(start + 21ms);
-  EXPECT_EQ(leases.queued_at(), 1U);
+  EXPECT_EQ(leases.waiter().queued_at(), 1U);
 }
 
 TEST_F(WaiterOnNodes, DoesNotKeepAKeyForANodeThatNeverConnects) {
@@ -269,7 +295,7 @@ TEST_F(WaiterOnNodes, MovesWhenAnEarlierNodeAnswersLate) {
   ASSERT_EQ(leases.take_request(0, start + 30ms).kind, Kind::release);
   ASSERT_EQ(leases.take_request(1, start + 30ms).kind, Kind::queue);
   answer(0, leases.take_request(0, start + 30ms), refusal, start + 40ms);
-  EXPECT_EQ(leases.queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_at(), 0U);
 }
 
 TEST_F(WaiterOnNodes, KeepsItsTurnWhileTheReleaseIsUnderWay) {
@@ -292,14 +318,14 @@ TEST_F(WaiterOnNodes, WakesNoWaiterWithAKeyThatTheHolderLacks) {
   const auto release = leases.take_request(0, start + 1300ms);
   EXPECT_EQ(release.kind, Kind::release);
   EXPECT_FALSE(release.wakes);
-  EXPECT_EQ(leases.queued_at(), 1U);
+  EXPECT_EQ(leases.waiter().queued_at(), 1U);
 }
 
 TEST_F(WaiterOnNodes, ThatTriesOnceYieldsOnlyToAFreshClaim) {
   for (const auto left : {4500ms, 3000ms, 60'000ms}) {
     QuorumState once{3, 3s};
-    once.memory.was_contended = true;
-    once.set_deadline(start, start);
+    once.waiter().memory.was_contended = true;
+    once.waiter().set_deadline(start, start);
     once.acquire(ids, start);
     for (std::size_t i = 0; i < 3; ++i)
       once.on_reply(i, once.take_request(i, start),
@@ -311,19 +337,19 @@ TEST_F(WaiterOnNodes, ThatTriesOnceYieldsOnlyToAFreshClaim) {
 
 TEST_F(WaiterOnNodes, YieldsToAFreshClaimOnALaterNode) {
   for (const auto left : {4500ms, 3000ms, 60'000ms}) {
-    QuorumState waiter{3, 3s};
-    waiter.memory.was_contended = true;
-    waiter.acquire(ids, start);
+    QuorumState state{3, 3s};
+    state.waiter().memory.was_contended = true;
+    state.acquire(ids, start);
     for (std::size_t i = 0; i < 3; ++i)
-      waiter.on_reply(i, waiter.take_request(i, start),
-                      {ScriptResult::other_holder, i == 1 ? "woken" : "", left}, start);
-    waiter.advance(start);
-    EXPECT_EQ(waiter.take_request(0, start).kind, left == 4500ms ? Kind::read : Kind::take);
+      state.on_reply(i, state.take_request(i, start),
+                     {ScriptResult::other_holder, i == 1 ? "woken" : "", left}, start);
+    state.advance(start);
+    EXPECT_EQ(state.take_request(0, start).kind, left == 4500ms ? Kind::read : Kind::take);
   }
 }
 
 TEST_F(WaiterOnNodes, LetsTheNodeEndItsWaitAtTheDeadline) {
-  leases.set_deadline(start + 101ms, start);
+  leases.waiter().set_deadline(start + 101ms, start);
   const auto wait = queue();
   EXPECT_EQ(wait.wait, 100ms);
   leases.advance(start + 101ms);
@@ -360,7 +386,7 @@ TEST_F(WaiterOnNodes, CountsNoClaimAsALease) {
   leases.advance(start + 2950ms);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::acquiring);
   answer(0, again, grant, start + 2960ms);
-  EXPECT_GT(leases.held_until(), start + 5s);
+  EXPECT_GT(leases.rule().held_until(), start + 5s);
 }
 
 TEST(QuorumStatesWhileNodesConnect, AreAwaitedIfTheyComeRightAfterTheMajority) {
@@ -383,7 +409,7 @@ TEST(QuorumStatesWhileNodesConnect, AreAwaitedIfTheyComeRightAfterTheMajority) {
   EXPECT_EQ(leases.phase(), QuorumState::Phase::acquiring);
   answer(2, last, start + 9ms);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::held);
-  EXPECT_TRUE(leases.counts(leases.nodes()[2]));
+  EXPECT_TRUE(leases.rule().counts(leases.nodes()[2].key));
 }
 
 /// Seeds of the simulation: few as a rule, which fail if any part of the rule, or of the order of waiters, is taken out.

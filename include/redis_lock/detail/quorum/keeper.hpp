@@ -207,7 +207,7 @@ class QuorumKeeper final : public Loop::Job {
       const auto due = channels_->serve(lease, now);
       // Publish the expiry time that a majority guarantees. A lock that has already expired stays
       // lost.
-      const auto end = lease->quorum.held_until();
+      const auto end = lease->quorum.rule().held_until();
       if (end != Time::min() && lease->owned()) lease->expires_at = end;
       return lease->quorum.is_idle() ? std::nullopt : std::optional{due};
     }

@@ -1,59 +1,24 @@
 #pragma once
 
-// One acquisition of a QuorumLock on one node: the requests, their replies, and what is known.
+// What one acquisition of a QuorumLock knows about one node.
 
 #include <cstddef>
 #include <optional>
 #include <string>
-#include <string_view>
 #include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/detail/quorum/majority_rule.hpp>
+#include <redis_lock/detail/quorum/node_request.hpp>
 
 namespace redis_lock::detail {
 
 /// Stands for the index of a node if there is no such node.
 inline constexpr auto no_node = static_cast<std::size_t>(-1);
 
-/// Returns `id` without its last four digits, which count the SETs of an acquisition. The result is
-/// the same for all ids of one acquisition. An id of fewer than 32 characters is returned whole.
-[[nodiscard]] inline std::string_view acquisition_of(std::string_view id) {
-  return id.substr(0, id.size() - (id.size() < 32 ? 0 : 4));
-}
-
-/// One request about a lock to one node.
-struct NodeRequest {
-  enum class Kind : unsigned char {
-    none,
-    read,    // GET and PTTL
-    take,    // SET NX PX
-    queue,   // BLPOP, then SET NX PX for a claim
-    extend,  // also finds out whether the key is still there
-    release
-  };
-  Kind kind = Kind::none;
-  std::string id{};
-  Time sent{};
-  /// The lease to request. For a release, it is the lease that was last requested for the id.
-  milliseconds lease{};
-  /// The timeout of the BLPOP of Kind::queue.
-  milliseconds wait{};
-  /// Whether a GET and a PTTL follow the SET, to identify the holder if the SET fails.
-  bool asks_holder = true;
-  bool wakes = true;  // false for a release that must not wake the next waiter
-};
-
-/// The parsed reply to a NodeRequest.
-struct NodeAnswer {
-  /// The result. For `take` and `queue`, it is `ok` if the node has granted the key, and
-  /// other_holder if not.
-  ScriptResult result = ScriptResult::gone;
-  std::string holder{};  // the other id on the node; empty if there is none, or if it was not read
-  milliseconds left{};   // the remaining lease of `holder`
-};
-
-/// What one acquisition knows about its key on one node. QuorumState has one for each node.
+/// What one acquisition knows about one node. The MajorityRule sees only `key`. The other members
+/// decide which request is sent when, and what an operation reports.
 struct NodeView {
   using Kind = NodeRequest::Kind;
   /// Whether requests can be sent to the node, as far as is known:
@@ -71,69 +36,16 @@ struct NodeView {
     bool wakes;  // whether its release wakes the next waiter
   };
 
-  Time::duration min_round_trip{};          // the node's shortest round-trip time
-  Time write_sent_at = Time::min();         // when the latest write request was sent
-  milliseconds requested_lease{};           // the lease that the latest write requested
-  std::vector<Abandoned> ids_to_release{};  // abandoned ids whose release has not been sent yet
+  /// The bounds of the back-off between requests to one node.
+  static constexpr milliseconds min_backoff{5}, max_backoff{500};
+  /// How long to wait for a reply that cannot change the result.
+  static constexpr milliseconds linger{5};
 
-  /// The id of the latest SET on this node. Each SET has its own id, so a key that is found with
-  /// this id has existed continuously since its grant.
-  std::string id{};
-  /// The time at which the grant was received.
-  Time granted_at{};
-  /// The send time of the latest request that created or found the key.
-  Time confirmed_at{};
-  /// The time until which the key is guaranteed not to expire.
-  Time certain_until{};
-  /// The shortest lease among the extensions that got no reply and may still run. It caps what
-  /// later extensions guarantee. It is milliseconds::max() if there are none.
-  milliseconds shortest_in_doubt = milliseconds::max();
+  explicit NodeView(NodeKey& its_key) noexcept : key(its_key) {}
 
-  std::string other_id{};      // the other id that was found on the node; empty if none was
-  Time other_id_expires_at{};  // when the lease of `other_id` expires, unless it is renewed
-  Time retry_at{};             // the earliest time for the next request
-  milliseconds backoff{};      // the current back-off, from which `retry_at` was computed
-
-  /// The time at which the latest BLPOP request failed.
-  Time blpop_failed_at{};
-
-  /// The number of consecutive grants or extensions with at most a third of the lease left when
-  /// their reply arrived.
-  unsigned late_grants = 0;
-  /// The result of the latest request. Empty if there is none yet, or the request failed.
-  std::optional<ScriptResult> last_result{};
-  Reachability reachability = Reachability::open;
-  Read read_state = Read::none;
-  /// The write request that awaits its reply, or Kind::none.
-  Kind pending_write = Kind::none;
-  /// Whether the connection has just been opened, so that the round-trip time is not yet based on
-  /// replies.
-  bool is_newly_connected = false;
-  /// Whether the reply is overdue. It still counts when it arrives, but does not delay a decision
-  /// that the other nodes can make.
-  bool is_overdue = false;
-  /// Whether the node has granted the key to `id`, and no later reply has shown it to be gone.
-  bool has_key = false;
-  /// Whether the key was granted as a claim, and has not been extended to the full lease yet.
-  bool is_claim = false;
-  /// Whether another id was found after this acquisition had the key.
-  bool was_replaced = false;
-  /// is_released is true if the node has replied to the release. may_be_released is true if an
-  /// earlier release got no reply, so that a missing key is not a loss.
-  bool is_released = false, may_be_released = false;
-  /// Whether to retry the SET although the node has another holder.
-  bool must_retry_set = false;
-  /// Whether the node replied to the BLPOP request with an error, so that a waiter cannot queue
-  /// there.
-  bool refuses_blpop = false;
-  /// Whether an abandoned id of this acquisition may still be on the node.
-  bool may_have_abandoned_id = false;
-
-  /// Returns whether the node is reachable, and has no overdue reply.
   [[nodiscard]] bool is_responsive() const noexcept {
     return reachability == Reachability::open && !is_overdue;
   }
-  /// Returns whether a connection is being opened, and is not overdue.
   [[nodiscard]] bool connects_soon() const noexcept {
     return reachability == Reachability::connecting && !is_overdue;
   }
@@ -142,13 +54,72 @@ struct NodeView {
   }
   /// Returns whether a waiter knows who has the key: the waiter itself, another id, or nobody.
   [[nodiscard]] bool is_holder_known() const noexcept {
-    return has_key || !other_id.empty() || read_state == Read::received;
+    return key.exists() || !other_id.empty() || read_state == Read::received;
   }
-  [[nodiscard]] bool is_blpop_pending() const noexcept { return pending_write == Kind::queue; }
+  [[nodiscard]] bool is_write_pending() const noexcept { return key.pending_write() != Kind::none; }
+  [[nodiscard]] bool is_blpop_pending() const noexcept {
+    return key.pending_write() == Kind::queue;
+  }
   /// Returns whether a SET is in flight, so that the node may grant the key or may have granted it.
   [[nodiscard]] bool is_set_pending() const noexcept {
-    return pending_write == Kind::take || pending_write == Kind::queue;
+    return key.pending_write() == Kind::take || is_blpop_pending();
   }
+  /// Returns the time until which to wait for a reply that cannot change the result, so that an
+  /// operation reaches all nearby nodes. Returns Time::min() if the reply is not worth waiting for.
+  [[nodiscard]] Time lingers_until(Time now) const {
+    const auto answer_at = write_sent_at + min_round_trip;
+    // Wait for an extension even from a distant node: one left in doubt caps all later ones.
+    const bool is_due_soon =
+        (key.pending_write() == Kind::extend ? write_sent_at : answer_at) <= now + linger;
+    const bool is_awaited = is_write_pending() && is_responsive();
+    return is_awaited && is_due_soon ? answer_at + min_round_trip + linger : Time::min();
+  }
+
+  /// Forgets the key, and schedules its release if the node has or may still grant it.
+  void abandon_key(bool wakes_next_waiter = true) {
+    if (key.exists() || is_set_pending()) ids_to_release.push_back({key.id(), wakes_next_waiter});
+    key.forget();
+    must_retry_set = false;
+  }
+
+  NodeKey& key;
+  std::vector<Abandoned> ids_to_release;  // abandoned ids whose release has not been sent yet
+  /// The result of the latest request. Empty if there is none yet, or the request failed.
+  std::optional<ScriptResult> last_result;
+  std::string other_id;        // empty if no other id was found on the node
+  Time other_id_expires_at{};  // unless its lease is renewed
+
+  // When to send a request, and how long to wait for its reply:
+  Time::duration min_round_trip{};
+  Time write_sent_at = Time::min();
+  Time retry_at{};         // the earliest time for the next request
+  milliseconds backoff{};  // the pause from which `retry_at` was computed
+  Reachability reachability = Reachability::open;
+  /// Whether the connection has just been opened, so that the round-trip time is not yet based on
+  /// replies.
+  bool is_newly_connected = false;
+  /// Whether the reply or the connection is overdue. A reply still counts when it arrives, but does
+  /// not delay a decision that the other nodes can make.
+  bool is_overdue = false;
+
+  // For the results of operations:
+  /// Whether another id was found after this acquisition had the key.
+  bool was_replaced = false;
+  /// Whether the node has replied to the release.
+  bool is_released = false;
+  /// Whether an earlier release got no reply, so that a missing key is not a loss.
+  bool may_be_released = false;
+  bool may_have_abandoned_id = false;
+
+  // For the QuorumWaiter:
+  Read read_state = Read::none;
+  /// Whether to retry the SET although the node has another holder.
+  bool must_retry_set = false;
+  bool refuses_blpop = false;
+  Time blpop_failed_at{};
+  /// The number of consecutive grants or extensions with at most a third of the lease left when
+  /// their reply arrived.
+  unsigned late_grants = 0;
 };
 
 }  // namespace redis_lock::detail

@@ -53,7 +53,6 @@ class Rivals {
   [[nodiscard]] bool has_key(std::size_t i) const noexcept {
     return i != no_node && !nodes_[i].other_id.empty();
   }
-  /// Returns the number of nodes on which the rival `acquisition` has the key.
   [[nodiscard]] std::size_t count_keys_of(std::string_view acquisition) const {
     return count([&](std::size_t i) { return has_key(i) && rival_at(i) == acquisition; });
   }
@@ -67,22 +66,11 @@ class Rivals {
     const auto taken = count([this](std::size_t i) { return has_key(i); });
     if (taken == 0 || count(is_expected) == 0) return true;
     const auto has_majority = [this](std::size_t i) {
-      return count_keys_of_rival_at(i) > nodes_.size() / 2;
+      return count_keys_of_rival_at(i) >= majority_of(nodes_.size());
     };
     return first(has_majority) != no_node || count_keys_of_rival_at(arbiter()) == taken;
   }
 
-  /// Returns the first node of the rival that most likely holds the lock, or no_node if no rival
-  /// can have a majority.
-  [[nodiscard]] std::size_t holder_node() const {
-    auto best = no_node;
-    for (std::size_t i = 0; i < nodes_.size(); ++i) {
-      if (can_queue_at(i) && may_have_majority(i) &&
-          count_keys_of_rival_at(i) > count_keys_of_rival_at(best))
-        best = i;
-    }
-    return best;
-  }
   /// Returns the index of the first node that permits BLPOP and on which a rival has the key, or
   /// no_node if there is none. Chooses a node with a leftover only if no other node qualifies.
   [[nodiscard]] std::size_t first_node_with_key() const noexcept {
@@ -131,7 +119,8 @@ class Rivals {
   Time update_suspects(Time asked_at, Time now) {
     auto read_at = never;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
-      if (is_suspect(i) && count_keys_of_rival_at(i) > nodes_.size() / 2) suspects_[i] = {};
+      if (is_suspect(i) && count_keys_of_rival_at(i) >= majority_of(nodes_.size()))
+        suspects_[i] = {};
       if (!has_key(i) || may_have_majority(i) || is_leftover(i)) continue;
       suspects_.resize(nodes_.size());
       if (!is_suspect(i)) suspects_[i] = {nodes_[i].other_id, now};
@@ -154,7 +143,6 @@ class Rivals {
     }
     return no_node;
   }
-  /// Returns the number of nodes for which `is(index)` is true.
   template <class Is>
   [[nodiscard]] std::size_t count(const Is& is) const {
     std::size_t count = 0;
@@ -162,16 +150,14 @@ class Rivals {
     return count;
   }
 
-  /// Returns the part of the other id on node `i` that identifies its acquisition, which is the id
-  /// without its last four digits. A placeholder of Options::min_hold counts as the id that left
-  /// it. Returns an empty text if the node has no other id.
+  /// Returns an empty text if node `i` has no other id. A placeholder of Options::min_hold counts
+  /// as the id that left it.
   [[nodiscard]] std::string_view rival_at(std::size_t i) const {
     std::string_view id = nodes_[i].other_id;
     if (is_placeholder(id)) id.remove_suffix(placeholder_suffix.size());
     return acquisition_of(id);
   }
-  /// Returns the number of nodes on which the rival of node `i` has the key. Returns 0 if node `i`
-  /// has no rival, or if `i` is no_node.
+  /// Returns 0 if node `i` has no rival, or if `i` is no_node.
   [[nodiscard]] std::size_t count_keys_of_rival_at(std::size_t i) const {
     return has_key(i) ? count_keys_of(rival_at(i)) : 0;
   }
@@ -179,9 +165,20 @@ class Rivals {
   /// nodes whose state is unknown. Returns false if node `i` has no rival.
   [[nodiscard]] bool may_have_majority(std::size_t i) const {
     const auto is_unknown = [this](std::size_t each) { return !nodes_[each].is_holder_known(); };
-    return has_key(i) && count_keys_of_rival_at(i) + count(is_unknown) > nodes_.size() / 2;
+    return has_key(i) &&
+           count_keys_of_rival_at(i) + count(is_unknown) >= majority_of(nodes_.size());
   }
-  /// Returns whether a waiter may queue at node `i`: the node permits BLPOP, and has no leftover.
+  /// Returns the first node of the rival that most likely holds the lock, or no_node if no rival
+  /// can have a majority.
+  [[nodiscard]] std::size_t holder_node() const {
+    auto best = no_node;
+    for (std::size_t i = 0; i < nodes_.size(); ++i) {
+      if (can_queue_at(i) && may_have_majority(i) &&
+          count_keys_of_rival_at(i) > count_keys_of_rival_at(best))
+        best = i;
+    }
+    return best;
+  }
   [[nodiscard]] bool can_queue_at(std::size_t i) const noexcept {
     return !nodes_[i].refuses_blpop && !is_leftover(i);
   }

@@ -1,0 +1,195 @@
+#pragma once
+
+// The rule that says when a QuorumLock is held.
+
+#include <algorithm>
+#include <cstddef>
+#include <string>
+#include <vector>
+
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/lock/lease.hpp>
+#include <redis_lock/detail/quorum/node_request.hpp>
+
+namespace redis_lock::detail {
+
+/// What one node's replies have proven about the caller's key on that node. Anyone may read or
+/// forget a key, but only the MajorityRule can record that it exists, or prolong it.
+class NodeKey : Pinned {
+ public:
+  using Kind = NodeRequest::Kind;
+
+  /// Returns the id of the latest SET. Each SET has its own id (see AcquisitionId), so a key that
+  /// is found with this id has existed continuously since its grant.
+  [[nodiscard]] const std::string& id() const noexcept { return id_; }
+  /// Returns whether the node has granted the key, and no later reply has shown it to be gone.
+  [[nodiscard]] bool exists() const noexcept { return exists_; }
+  /// Returns whether the key was granted as a claim, and has not been extended to a lease yet.
+  [[nodiscard]] bool is_claim() const noexcept { return is_claim_; }
+  /// Returns the time at which the grant was *received*. The key was created no later.
+  [[nodiscard]] Time granted_at() const noexcept { return granted_at_; }
+  /// Returns the time at which the latest request that found the key was *sent*. The key existed at
+  /// that time or later.
+  [[nodiscard]] Time confirmed_at() const noexcept { return confirmed_at_; }
+  /// Returns the time until which the key is guaranteed not to expire.
+  [[nodiscard]] Time certain_until() const noexcept { return certain_until_; }
+
+  /// Returns the kind of the write request that awaits its reply, or Kind::none.
+  [[nodiscard]] Kind pending_write() const noexcept { return pending_write_; }
+  [[nodiscard]] milliseconds requested_lease() const noexcept { return requested_lease_; }
+  [[nodiscard]] bool awaits_reply_to(const NodeRequest& request) const noexcept {
+    return request.id == id_ && request.kind == pending_write_;
+  }
+
+  /// Stops relying on the key, and on the reply to the pending request.
+  void forget() noexcept {
+    exists_ = is_claim_ = false;
+    pending_write_ = Kind::none;
+  }
+
+ private:
+  friend class MajorityRule;
+
+  std::string id_;
+  Time granted_at_{}, confirmed_at_{}, certain_until_{};
+  milliseconds requested_lease_{};
+  /// The shortest lease among the extensions that got no reply, or milliseconds::max().
+  milliseconds shortest_lease_in_doubt_ = milliseconds::max();
+  Kind pending_write_ = Kind::none;
+  bool exists_ = false, is_claim_ = false;
+};
+
+/// Decides whether a QuorumLock is held, from the requests to its nodes and their replies alone.
+///
+/// **The lock is held from try_acquire() until held_until(): for as long as a majority of the nodes
+/// has a key that counts, and whose lease is certain.** Any two majorities share a node, and a node
+/// has only one key, so there cannot be two holders.
+///
+/// 1. A key's lease is *certain* for validity(lease) from the time at which the request was sent.
+/// 2. The keys with which the lock was acquired *count*, until a reply shows that they are gone.
+/// 3. A key that is granted later does not count yet. The lock might have been lost, and held by
+///    another process, before that grant.
+/// 4. That key counts once a majority of the keys that already count has been confirmed by requests
+///    that were sent after its grant. The lock has then been held without a gap.
+///
+/// Majority and QuorumKeeper copy held_until() into Lease::expires_at, which owns_lock() compares
+/// with the clock. The keeper reports a loss if has_majority() is false after an extension, and
+/// never revives a lock that has expired.
+///
+/// Not thread-safe. See "Who holds the lock" in docs/protocol.md, and docs/quorum.md.
+class MajorityRule {
+ public:
+  using Kind = NodeRequest::Kind;
+
+  explicit MajorityRule(std::size_t node_count) : keys_(node_count) {}
+
+  [[nodiscard]] NodeKey& key(std::size_t node) noexcept { return keys_[node]; }
+
+  // When the lock is held:
+
+  /// Begins to hold the lock, and returns true, if a majority of the keys is certain beyond `now`.
+  [[nodiscard]] bool try_acquire(Time now) {
+    const auto is_certain = [now](const NodeKey& key) {
+      return key.exists_ && key.certain_until_ > now;
+    };
+    if (!is_majority(is_certain)) return false;
+    unbroken_until_ = now;
+    return true;
+  }
+  [[nodiscard]] bool counts(const NodeKey& key) const noexcept {
+    return key.exists_ && key.granted_at_ <= unbroken_until_;
+  }
+  [[nodiscard]] bool has_majority() const {
+    return is_majority([this](const NodeKey& key) { return counts(key); });
+  }
+  /// Returns Time::min() if fewer than a majority of the keys count.
+  [[nodiscard]] Time held_until() const {
+    return latest_reached_by_majority(&NodeKey::certain_until_);
+  }
+  /// Returns the time up to which the replies prove that the lock has been held without a gap.
+  [[nodiscard]] Time unbroken_until() const noexcept { return unbroken_until_; }
+
+  // The evidence, which consists of the write requests and their outcomes:
+
+  void on_sent(std::size_t node, const NodeRequest& request) {
+    auto& key = keys_[node];
+    key.id_ = request.id;
+    key.pending_write_ = request.kind;
+    key.requested_lease_ = request.lease;
+    if (request.kind == Kind::extend) {  // an extension can also shorten the lease
+      key.certain_until_ =
+          std::min(key.certain_until_, after(request.sent, validity(request.lease)));
+    } else if (request.kind != Kind::release) {  // extensions of earlier ids cannot affect a new id
+      key.shortest_lease_in_doubt_ = milliseconds::max();
+    }
+  }
+  /// Applies a reply that was received at `now`. `has_found_key` is true if the request has created
+  /// the key, or has found it with its id. Returns false, and does nothing, if the reply is no
+  /// longer awaited.
+  [[nodiscard]] bool on_reply(std::size_t node, const NodeRequest& request, bool has_found_key,
+                              Time now) {
+    auto& key = keys_[node];
+    if (!key.awaits_reply_to(request)) return false;
+    if (!has_found_key) {
+      key.forget();
+      return true;
+    }
+    if (!key.exists_) key.granted_at_ = now;
+    key.exists_ = true;
+    key.is_claim_ = request.kind == Kind::queue;
+    key.pending_write_ = Kind::none;
+    key.confirmed_at_ = request.sent;
+    if (key.is_claim_) {
+      key.certain_until_ = request.sent;  // nothing relies on a claim
+    } else if (request.kind != Kind::release) {
+      const auto lease = std::min(request.lease, key.shortest_lease_in_doubt_);
+      key.certain_until_ = after(request.sent, validity(lease));
+    }
+    extend_unbroken_period();
+    return true;
+  }
+  /// Records that the node has answered the pending request with an error, and has not run it.
+  void on_refused(std::size_t node) noexcept { keys_[node].pending_write_ = Kind::none; }
+  /// Records that the pending request will get no reply. An extension may still run, even after a
+  /// later one, so its lease caps what later extensions guarantee.
+  void on_unanswered(std::size_t node) noexcept {
+    auto& key = keys_[node];
+    if (key.pending_write_ == Kind::extend)
+      key.shortest_lease_in_doubt_ = std::min(key.shortest_lease_in_doubt_, key.requested_lease_);
+    key.pending_write_ = Kind::none;
+  }
+
+ private:
+  template <class Predicate>
+  [[nodiscard]] bool is_majority(const Predicate& predicate) const {
+    const auto count = std::count_if(keys_.begin(), keys_.end(), predicate);
+    return static_cast<std::size_t>(count) >= majority_of(keys_.size());
+  }
+  /// Returns the latest value that the member `time` reaches on a majority of the nodes, among the
+  /// keys that count. With five nodes, that is the third latest value. Returns Time::min() if fewer
+  /// than a majority of the keys count.
+  [[nodiscard]] Time latest_reached_by_majority(Time NodeKey::*time) const {
+    auto latest = Time::min();
+    for (const auto& key : keys_) {
+      if (!counts(key) || key.*time <= latest) continue;
+      const auto is_as_late = [&](const NodeKey& other) {
+        return counts(other) && other.*time >= key.*time;
+      };
+      if (is_majority(is_as_late)) latest = key.*time;
+    }
+    return latest;
+  }
+  /// Applies rule 4. Repeats, because a key that begins to count may allow a further advance.
+  void extend_unbroken_period() {
+    for (auto before = Time::min(); before != unbroken_until_;) {
+      before = unbroken_until_;
+      unbroken_until_ = std::max(before, latest_reached_by_majority(&NodeKey::confirmed_at_));
+    }
+  }
+
+  std::vector<NodeKey> keys_;
+  Time unbroken_until_ = Time::min();  // Time::min() until the lock is acquired
+};
+
+}  // namespace redis_lock::detail

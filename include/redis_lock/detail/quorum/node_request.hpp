@@ -1,0 +1,87 @@
+#pragma once
+
+// The requests of a QuorumLock to one node, their ids, and their replies.
+
+#include <cstddef>
+#include <cstdint>
+#include <string>
+#include <string_view>
+
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/detail/protocol/lock_commands.hpp>
+
+namespace redis_lock::detail {
+
+[[nodiscard]] constexpr std::size_t majority_of(std::size_t node_count) noexcept {
+  return node_count / 2 + 1;
+}
+
+/// Returns `id` without its last four digits, which count the SETs of an acquisition. The result is
+/// the same for all ids of one acquisition. An id of fewer than 32 characters is returned whole.
+[[nodiscard]] inline std::string_view acquisition_of(std::string_view id) {
+  return id.substr(0, id.size() - (id.size() < 32 ? 0 : 4));
+}
+
+/// Returns `id` with its last four digits replaced by `number`.
+[[nodiscard]] inline std::string with_set_number(std::string id, std::uint32_t number) {
+  const auto first = acquisition_of(id).size();
+  for (auto at = id.size(); at > first; number /= 10)
+    id[--at] = static_cast<char>('0' + number % 10);
+  return id;
+}
+
+/// The id of an acquisition. The first SET on each node uses it unchanged, and each further SET
+/// gets another number in the last four digits. So a delayed SET cannot recreate a key that a node
+/// has lost, and make it seem to have existed all the time.
+class AcquisitionId {
+ public:
+  [[nodiscard]] const std::string& text() const noexcept { return text_; }
+
+  void replace_from(const IdSource& source) {
+    text_ = with_set_number(source.next(), 0);
+    repeated_sets_ = 0;
+  }
+  /// Returns the id for a SET on a node whose latest SET had the id `previous`.
+  [[nodiscard]] std::string for_set_after(std::string_view previous) {
+    const bool is_repeated = acquisition_of(previous) == acquisition_of(text_);
+    return is_repeated ? with_set_number(text_, ++repeated_sets_) : text_;
+  }
+
+ private:
+  std::string text_;
+  std::uint32_t repeated_sets_ = 0;
+};
+
+/// One request about a lock to one node.
+struct NodeRequest {
+  enum class Kind : unsigned char {
+    none,
+    read,    // GET and PTTL
+    take,    // SET NX PX
+    queue,   // BLPOP, then SET NX PX for a claim
+    extend,  // also finds out whether the key is still there
+    release
+  };
+  Kind kind = Kind::none;
+  std::string id{};
+  Time sent{};
+  /// The lease to request. For a release, it is the lease that was last requested for the id.
+  milliseconds lease{};
+  /// The timeout of the BLPOP of Kind::queue.
+  milliseconds wait{};
+  /// Whether a GET and a PTTL follow the SET, to identify the holder if the SET fails.
+  bool asks_holder = true;
+  bool wakes = true;  // false for a release that must not wake the next waiter
+};
+
+/// The parsed reply to a NodeRequest.
+struct NodeAnswer {
+  /// The result. For `take` and `queue`, it is `ok` if the node has granted the key, and
+  /// other_holder if not.
+  ScriptResult result = ScriptResult::gone;
+  std::string holder{};  // the other id on the node; empty if there is none, or if it was not read
+  milliseconds left{};   // the remaining lease of `holder`
+};
+
+}  // namespace redis_lock::detail
