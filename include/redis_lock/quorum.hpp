@@ -26,9 +26,11 @@ namespace redis_lock {
 ///
 /// **Nodes.** Requests go to all nodes in parallel. lock() returns when a majority has granted the
 /// lock, and nearby nodes have had a few milliseconds to do so. A call that waits for the lock also
-/// waits for the reply of the first node, where waiters queue. An unresponsive node slows nothing
-/// down. If an attempt gets no majority, its grants are released immediately. A node that was
-/// unreachable, slow or empty is given the key later, while the lock is held.
+/// waits for the reply of the first node, where waiters queue. A node that has just become
+/// unresponsive can delay a call until its reply is overdue, which takes 20 ms or more. Later calls
+/// usually do not wait for that node. If an attempt gets no majority, its grants are released
+/// immediately. A node that was unreachable, slow or empty is given the key later, while the lock
+/// is held.
 ///
 /// **Lease.** The lease is certain for expire − 1 % − 2 ms, counted on the steady clock from before
 /// the request. That requires that the clocks of the nodes run at nearly the same rate. It does not

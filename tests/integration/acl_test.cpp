@@ -108,7 +108,7 @@ TEST_F(Rights, MatchTheDocumentation) {
   for (const auto& more :
        {rights::shared_locks, rights::semaphores, rights::shared_fencing, rights::shared_operators,
         rights::fencing, rights::replicas, rights::cache, rights::once, rights::reset_all,
-        rights::sentinel, rights::cluster, std::string("+select"),
+        rights::sentinel, rights::sentinel_channels, rights::cluster, std::string("+select"),
         std::string("+client|setname")}) {
     EXPECT_THAT(text, HasSubstr(" " + more + '\n'));
   }
@@ -239,6 +239,29 @@ TEST_F(Rights, OfOperatorsAreAllNeeded) {
     EXPECT_EQ(redis_lock::reset_all(client), 2U);
   };
   EXPECT_EQ(first_error(rights::operators + ' ' + rights::shared_operators, reset_shared), "");
+}
+
+TEST_F(Rights, OfOperatorsFreeSingleHolders) {
+  const auto all = rights::operators + ' ' + rights::shared_operators;
+  const auto reset_holders = [this](const Client& client, const Options&) {
+    redis.command("ZADD", "semaphore:x", "9e15", "one", "9e15", "two");
+    EXPECT_TRUE(Semaphore(client, "x", 2).reset("one"));
+    EXPECT_TRUE(Semaphore(client, "x", 2).reset());
+    redis.command("ZADD", "shared-lock-readers:x", "9e15", "one", "9e15", "two");
+    redis.command("SET", "shared-lock:x", "writer");
+    for (const auto* holder : {"one", "writer"}) EXPECT_TRUE(SharedLock(client, "x").reset(holder));
+    EXPECT_TRUE(SharedLock(client, "x").reset());
+  };
+  EXPECT_EQ(first_error(all, reset_holders), "");
+  for (const auto* right : {"+zrem", "+exists"})
+    EXPECT_NE(first_error(without(right, all), reset_holders), "") << "without " << right;
+}
+
+/// On Redis 6.2, a new user has all channels, and the server then rejects any further channel.
+TEST_F(Rights, ToTheChannelsOfSentinelsAreAcceptedForAUserWithAllChannels) {
+  if (redis.say("ACL SETUSER other allchannels").is_error())
+    GTEST_SKIP() << "Redis 6.0 has no rights for channels";
+  allow(redis, "allchannels " + rights::sentinel_channels);
 }
 
 TEST_F(Rights, OfReplicasAreAllNeeded) {
