@@ -135,7 +135,28 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// Acquires the lock like lock(), and returns true. If stop is requested first, returns false
   /// without acquiring the lock. With a borrowed context, a stop request is noticed within a
   /// second.
-  [[nodiscard]] bool lock(std::stop_token token) REDIS_LOCK_TRY_ACQUIRE;
+  [[nodiscard]] bool lock(std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
+    return acquire_unless_stopped("lock", detail::never, token);
+  }
+
+  /// Calls try_lock_until(now + duration, token). Accepts any duration.
+  template <class Rep, class Period>
+  [[nodiscard]] bool try_lock_for(const std::chrono::duration<Rep, Period>& duration,
+                                  std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
+    return acquire_unless_stopped("try_lock", detail::after(detail::Time::clock::now(), duration),
+                                  token);
+  }
+
+  /// Waits like try_lock_until(deadline), but also returns false if stop is requested before the
+  /// lock is acquired. If stop is already requested, makes no attempt. To tell a stop request from
+  /// a timeout, check the token.
+  template <class Clock, class Duration>
+  [[nodiscard]] bool try_lock_until(const std::chrono::time_point<Clock, Duration>& deadline,
+                                    std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
+    return detail::try_until(deadline, [&](const detail::Deadline& until) {
+      return acquire_unless_stopped("try_lock", until, token);
+    });
+  }
 
   /// Returns a token that is stopped when the current acquisition is lost, or immediately if it is
   /// already lost. Stop is requested before Options::on_lost is called, and without waiting for any
@@ -226,6 +247,10 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   friend class detail::OrderedLock;
   friend class MultiLock;
   [[nodiscard]] bool acquire_until(const detail::Deadline& deadline);
+#ifdef __cpp_lib_jthread
+  [[nodiscard]] bool acquire_unless_stopped(const char* operation, const detail::Deadline& deadline,
+                                            const std::stop_token& token);
+#endif
   [[nodiscard]] bool acquire_for(const detail::LockRequest& request);
   void refuse_holder(const char* operation) const;
   [[nodiscard]] const Options& validated_options() const noexcept;

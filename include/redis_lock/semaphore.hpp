@@ -95,6 +95,19 @@ class REDIS_LOCK_CAPABILITY("mutex") Semaphore : public BasicLock<detail::Single
   [[nodiscard]] bool acquire(std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
     return lock(std::move(token));
   }
+  /// Calls try_acquire_until(now + duration, token). Accepts any duration.
+  template <class Rep, class Period>
+  [[nodiscard]] bool try_acquire_for(const std::chrono::duration<Rep, Period>& duration,
+                                     std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
+    return try_lock_for(duration, std::move(token));
+  }
+  /// Waits like try_acquire_until(deadline), but also returns false if stop is requested before a
+  /// permit is acquired. If stop is already requested, makes no attempt.
+  template <class Clock, class Duration>
+  [[nodiscard]] bool try_acquire_until(const std::chrono::time_point<Clock, Duration>& deadline,
+                                       std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
+    return try_lock_until(deadline, std::move(token));
+  }
 #endif
 
   /// Deleted: a semaphore can have several holders. See available() and holders().

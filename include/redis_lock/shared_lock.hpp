@@ -127,7 +127,27 @@ class REDIS_LOCK_CAPABILITY("mutex") SharedLock : public GuardingLock<detail::Si
 #ifdef __cpp_lib_jthread
   /// Acquires a read lock like lock_shared(), and returns true. If stop is requested first, returns
   /// false without acquiring it.
-  [[nodiscard]] bool lock_shared(std::stop_token token) REDIS_LOCK_TRY_ACQUIRE_SHARED;
+  [[nodiscard]] bool lock_shared(std::stop_token token) REDIS_LOCK_TRY_ACQUIRE_SHARED {
+    return acquire_shared_unless_stopped("lock_shared", detail::never, token);
+  }
+
+  /// Calls try_lock_shared_until(now + duration, token). Accepts any duration.
+  template <class Rep, class Period>
+  [[nodiscard]] bool try_lock_shared_for(const std::chrono::duration<Rep, Period>& duration,
+                                         std::stop_token token) REDIS_LOCK_TRY_ACQUIRE_SHARED {
+    return acquire_shared_unless_stopped(
+        "try_lock_shared", detail::after(detail::Time::clock::now(), duration), token);
+  }
+
+  /// Waits like try_lock_shared_until(deadline), but also returns false if stop is requested before
+  /// a read lock is acquired. If stop is already requested, makes no attempt.
+  template <class Clock, class Duration>
+  [[nodiscard]] bool try_lock_shared_until(const std::chrono::time_point<Clock, Duration>& deadline,
+                                           std::stop_token token) REDIS_LOCK_TRY_ACQUIRE_SHARED {
+    return detail::try_until(deadline, [&](const detail::Deadline& until) {
+      return acquire_shared_unless_stopped("try_lock_shared", until, token);
+    });
+  }
 
   /// Returns a token that is stopped when the read lock of this thread is lost, or immediately if
   /// it is already lost. Without a read lock, the token is never stopped. No I/O. Throws Error with
@@ -152,6 +172,11 @@ class REDIS_LOCK_CAPABILITY("mutex") SharedLock : public GuardingLock<detail::Si
  private:
   [[nodiscard]] bool acquire_shared(const char* operation, const detail::Deadline& deadline,
                                     const detail::Deadline& retry_deadline);
+#ifdef __cpp_lib_jthread
+  [[nodiscard]] bool acquire_shared_unless_stopped(const char* operation,
+                                                   const detail::Deadline& deadline,
+                                                   const std::stop_token& token);
+#endif
   void refuse_writer(const char* operation) const;
 
   detail::ProcessLocal<detail::ReaderStates>&

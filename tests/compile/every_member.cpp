@@ -93,6 +93,8 @@ bool use(Lock& lock, Lock& other, std::error_code& error) {
   lock.extend(10s);
 #ifdef __cpp_lib_jthread
   if (lock.lock(lock.lost_token())) return true;
+  if (lock.try_lock_for(1.5s, {})) return true;
+  if (lock.try_lock_until(std::chrono::system_clock::now(), {})) return true;
 #endif
   return lock.try_lock() || lock.try_lock(error) || lock.try_lock_for(0s) ||
          lock.try_lock_for(1.5s) || lock.try_lock_for(std::chrono::hours::max()) ||
@@ -109,6 +111,8 @@ bool use_several(const redis_lock::Client& client) {
   locks.throw_if_lost();
 #ifdef __cpp_lib_jthread
   if (locks.lock(locks.at("a").lost_token())) return true;
+  if (locks.try_lock_for(1.5s, {})) return true;
+  if (locks.try_lock_until(std::chrono::system_clock::now(), {})) return true;
 #endif
   return locks.try_lock() || locks.try_lock_for(1.5s) ||
          locks.try_lock_until(std::chrono::system_clock::now()) || locks.owns_lock() ||
@@ -224,6 +228,8 @@ bool read_and_write(redis_lock::SharedLock& lock, std::error_code& error) {
   lock.unlock_shared(error);
 #ifdef __cpp_lib_jthread
   if (lock.lock_shared(lock.lost_token_shared())) return true;
+  if (lock.try_lock_shared_for(1.5s, {})) return true;
+  if (lock.try_lock_shared_until(std::chrono::system_clock::now(), {})) return true;
 #endif
   lock.guarded_set("key", "value");
   return lock.try_lock_shared() || lock.try_lock_shared(error) || lock.try_lock_shared_for(1.5s) ||
@@ -244,6 +250,8 @@ bool take_permits(redis_lock::Semaphore& semaphore, std::error_code& error) {
   semaphore.release(error);
 #ifdef __cpp_lib_jthread
   if (semaphore.acquire(semaphore.lost_token())) return true;
+  if (semaphore.try_acquire_for(1.5s, {})) return true;
+  if (semaphore.try_acquire_until(std::chrono::system_clock::now(), {})) return true;
 #endif
   return semaphore.try_acquire() || semaphore.try_acquire(error) ||
          semaphore.try_acquire_for(1.5s) || semaphore.try_acquire_for(std::chrono::hours::max()) ||

@@ -2,9 +2,12 @@
 
 #include <stop_token>
 
+#include <redis_lock/testing.hpp>
+
 #include "roles.hpp"
 #include "shared_types.hpp"
 #include "support/await_sleep.hpp"
+#include "support/quorum.hpp"
 
 #ifndef __cpp_lib_jthread
 #error "this test needs a standard library with std::jthread"
@@ -92,6 +95,93 @@ TEST_F(LockStoppable, OverABorrowedContext) {
   }};
   EXPECT_FALSE(lock.lock(source.get_token()));
   EXPECT_FALSE(lock.try_lock()) << "the context is still good";
+}
+
+/// Waits that have both a time limit and a stop token.
+class TimedStoppableWait : public OnRedis {
+ protected:
+  /// Checks `wait(limit, token)`, which acquires the lock that `rival` can also hold.
+  template <class Rival, class Wait, class Release>
+  void expect_both_end(Rival& rival, const Wait& wait, const Release& release) {
+    std::stop_source source;
+    rival.lock();
+    const Stopwatch watch;
+    EXPECT_FALSE(wait(20ms, source.get_token()));
+    EXPECT_GE(watch.elapsed(), 20ms - clock_error);
+    {
+      const std::jthread stopper{[&] {
+        std::this_thread::sleep_for(20ms);
+        source.request_stop();
+      }};
+      EXPECT_FALSE(wait(2 * patience, source.get_token()));
+      EXPECT_LT(watch.elapsed(), patience);
+    }
+    rival.unlock();
+    EXPECT_FALSE(wait(patience, source.get_token())) << "the lock is free, but stop is requested";
+    ASSERT_TRUE(wait(patience, std::stop_token{}));
+    EXPECT_FALSE(rival.try_lock());
+    release();
+  }
+
+  template <class AnyLock, class Rival>
+  void expect_for_lock(AnyLock lock, Rival rival) {
+    const auto unlock = [&] { lock.unlock(); };
+    const auto wait_for = [&](auto limit, auto stop) { return lock.try_lock_for(limit, stop); };
+    const auto wait_until = [&](auto limit, auto stop) {
+      return lock.try_lock_until(std::chrono::system_clock::now() + limit, stop);
+    };
+    expect_both_end(rival, wait_for, unlock);
+    expect_both_end(rival, wait_until, unlock);
+  }
+};
+
+TEST_F(TimedStoppableWait, OfEachClassEndsAtItsLimitOrWhenItIsStopped) {
+  using redis_lock::FakeLock, redis_lock::MultiLock;
+  expect_for_lock(Lock{client, name}, Lock{client, name});
+  expect_for_lock(FakeLock{client, name}, FakeLock{client, name});
+  expect_for_lock(MultiLock{client, {name + "a", name + "b"}}, Lock{client, name + "b"});
+  expect_for_lock(SharedLock{client, name}, SharedLock{client, name});
+  expect_for_lock(redis_lock::ReadLock{client, name}, SharedLock{client, name});
+  expect_for_lock(Semaphore{client, name, 1}, Semaphore{client, name, 1});
+  const QuorumServers servers{3};
+  const auto nodes = servers.clients("command_timeout=5s");
+  expect_for_lock(QuorumLock{nodes, name}, QuorumLock{nodes, name});
+}
+
+TEST_F(TimedStoppableWait, ForAReadLockEndsAtItsLimitOrWhenItIsStopped) {
+  SharedLock lock{client, name}, writer{client, name};
+  const auto unlock = [&] { lock.unlock_shared(); };
+  const auto wait_for = [&](auto limit, auto stop) {
+    return lock.try_lock_shared_for(limit, stop);
+  };
+  const auto wait_until = [&](auto limit, auto stop) {
+    return lock.try_lock_shared_until(std::chrono::steady_clock::now() + limit, stop);
+  };
+  expect_both_end(writer, wait_for, unlock);
+  expect_both_end(writer, wait_until, unlock);
+
+  lock.lock();
+  EXPECT_FALSE(wait_for(1ms, std::stop_token{})) << "a limited wait for itself is no deadlock";
+  EXPECT_EQ(error_of([&] { return wait_for(std::chrono::hours::max(), std::stop_token{}); }),
+            std::errc::resource_deadlock_would_occur);
+}
+
+TEST_F(TimedStoppableWait, ForAPermitEndsAtItsLimitOrWhenItIsStopped) {
+  Semaphore permit{client, name, 1}, rival{client, name, 1};
+  const auto release = [&] { permit.release(); };
+  const auto wait_for = [&](auto limit, auto stop) { return permit.try_acquire_for(limit, stop); };
+  const auto wait_until = [&](auto limit, auto stop) {
+    return permit.try_acquire_until(std::chrono::steady_clock::now() + limit, stop);
+  };
+  expect_both_end(rival, wait_for, release);
+  expect_both_end(rival, wait_until, release);
+}
+
+TEST_F(TimedStoppableWait, RetriesAnOutageOnlyUntilItsLimit) {
+  Lock lock{"unix:///nowhere?retry_for=1m", name};
+  const Stopwatch watch;
+  EXPECT_THROW((void)lock.try_lock_for(50ms, std::stop_token{}), Error);
+  EXPECT_LT(watch.elapsed(), patience);
 }
 
 /// The token of a Lock, of a writer, of a reader, and of a permit.

@@ -9,6 +9,7 @@
 #include <optional>
 #include <thread>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
@@ -21,7 +22,6 @@ namespace redis_lock::detail {
 /// unrelated to pthread_cancel().
 class Cancellation {
  public:
-  /// Returns whether request() has been called. Does not block.
   [[nodiscard]] bool requested() const noexcept {
     return requested_.load(std::memory_order_acquire);
   }
@@ -41,8 +41,6 @@ class Cancellation {
   /// and destroy it with `its_mutex` unlocked. A Cancellation has at most one Subscription at a
   /// time. If `by` is null, the wait cannot be cancelled.
   struct Subscription : Pinned {
-    /// Makes `by->request()` lock `its_mutex` and notify `its_wake`, until this guard is destroyed.
-    /// Registers nothing if `by` is null.
     Subscription(Cancellation* by, std::mutex& its_mutex, std::condition_variable& its_wake)
         : mutex(its_mutex), wake(its_wake), by_(by) {
       set(this);
@@ -105,5 +103,17 @@ inline void sleep_until(Time time, Cancellation* cancellation) {
   if (cancellation) return cancellation->sleep_until(time);
   std::this_thread::sleep_until(time);
 }
+
+#ifdef __cpp_lib_jthread
+/// Returns the result of `acquire(Cancellation*)`, whose Cancellation follows `token`. If stop is
+/// already requested, returns false without calling `acquire`.
+template <class Acquire>
+[[nodiscard]] bool try_unless_stopped(const std::stop_token& token, const Acquire& acquire) {
+  if (token.stop_requested()) return false;
+  Cancellation cancellation;
+  const std::stop_callback callback{token, [&] { cancellation.request(); }};
+  return acquire(&cancellation);
+}
+#endif
 
 }  // namespace redis_lock::detail

@@ -46,16 +46,6 @@ bool without_exceptions(std::error_code& error, Work&& work) noexcept {
 }
 
 #ifdef __cpp_lib_jthread
-/// Blocks until the lock is acquired or stop is requested on `token`. Returns true if the lock was
-/// acquired. `operation` names the call in error messages.
-template <class State>
-[[nodiscard]] bool acquire(State& state, const char* operation, const std::stop_token& token) {
-  if (token.stop_requested()) return false;
-  Cancellation cancellation;
-  const std::stop_callback callback{token, [&] { cancellation.request(); }};
-  return state.acquire(operation, never, never, &cancellation);
-}
-
 /// Returns a token that is stopped when the current lease of `state` is lost. If the lease is
 /// already lost, the token is already stopped. If nothing is held, the token is never stopped.
 template <class State>
@@ -126,8 +116,12 @@ void BasicLock<Backend>::unlock(std::error_code& error) noexcept {
 
 #ifdef __cpp_lib_jthread
 template <class Backend>
-bool BasicLock<Backend>::lock(std::stop_token token) {
-  return detail::acquire(*state_, "lock", token);
+bool BasicLock<Backend>::acquire_unless_stopped(const char* operation,
+                                                const detail::Deadline& deadline,
+                                                const std::stop_token& token) {
+  return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
+    return state_->acquire(operation, deadline, deadline, cancellation);
+  });
 }
 
 template <class Backend>

@@ -68,11 +68,12 @@ REDIS_LOCK_DEFINITION bool MultiLock::acquire(const detail::LockRequest& request
 }
 
 #ifdef __cpp_lib_jthread
-REDIS_LOCK_DEFINITION bool MultiLock::lock(std::stop_token token) {
-  if (token.stop_requested()) return false;
-  detail::Cancellation cancellation;
-  const std::stop_callback callback{token, [&] { cancellation.request(); }};
-  return acquire({"lock", detail::never, detail::never, &cancellation});
+REDIS_LOCK_DEFINITION bool MultiLock::acquire_unless_stopped(const char* operation,
+                                                             const detail::Deadline& deadline,
+                                                             const std::stop_token& token) {
+  return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
+    return acquire({operation, deadline, deadline, cancellation});
+  });
 }
 #endif
 

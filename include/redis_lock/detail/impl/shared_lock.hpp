@@ -14,6 +14,7 @@
 #include <utility>
 #include <vector>
 
+#include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/fork.hpp>
@@ -238,10 +239,13 @@ REDIS_LOCK_DEFINITION void SharedLock::unlock_shared(std::error_code& error) noe
 }
 
 #ifdef __cpp_lib_jthread
-REDIS_LOCK_DEFINITION bool SharedLock::lock_shared(std::stop_token token) {
-  refuse_writer("lock_shared");
+REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared_unless_stopped(
+    const char* operation, const detail::Deadline& deadline, const std::stop_token& token) {
+  if (deadline.at() == detail::never) refuse_writer(operation);
   const detail::ThreadReaderGuard mine{readings_};
-  return detail::acquire(*mine, "lock_shared", token);
+  return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
+    return mine->acquire(operation, deadline, deadline, cancellation);
+  });
 }
 
 REDIS_LOCK_DEFINITION std::stop_token SharedLock::lost_token_shared() const {
