@@ -171,7 +171,6 @@ class WaitReceiver : Pinned {
     event_loop,  // receive() posts to an event loop, and never blocks: it needs no callback thread
   };
 
-  /// Creates a receiver of the kind `of`, which determines the thread on which receive() runs.
   explicit WaitReceiver(Kind of) noexcept : kind(of) {}
   virtual ~WaitReceiver() = default;
 

@@ -23,7 +23,6 @@ namespace redis_lock::detail {
 /// recovers. The defaults are for reconnecting.
 class Backoff {
  public:
-  /// Creates a back-off whose pause, before jitter, starts at `first` and grows up to `last`.
   Backoff(milliseconds first = milliseconds{5}, milliseconds last = milliseconds{500})
       : pause_(first), longest_(last) {}
 

@@ -26,7 +26,6 @@ struct Clock {
   using time_point = std::chrono::time_point<Clock>;
   static constexpr bool is_steady = true;
 
-  /// Returns the current time, which is the system::uptime().
   [[nodiscard]] static time_point now() noexcept { return time_point{system::uptime()}; }
 };
 using Time = Clock::time_point;

@@ -50,6 +50,9 @@ class ExitState {
   /// Sleeps until passed_at(), so that an exit() on another thread can finish. Throws Failure if
   /// `cancellation` is requested meanwhile, or if the lock object of the thread's AcquireScope is
   /// destroyed. `cancellation` may be null.
+  ///
+  /// It polls, because the destructor of any lock object would have to wake it. A condition
+  /// variable for that would be a static object, which exit() may already have destroyed.
   static void wait_for_possible_exit(const Cancellation* cancellation) {
     const auto time = passed_at();
     if (time == Time::min()) return;
@@ -76,8 +79,6 @@ class ExitState {
   /// code that the destructor of a thread_local variable needs. To a destructor, dlclose()
   /// is the same as exit(), so it would not stop the thread.
   struct LibraryThread : Pinned {
-    /// Marks the calling thread as a library thread until this guard is destroyed, so that an
-    /// exit() on this thread is detected early.
     LibraryThread() noexcept {
       notice();
       thread_state() = ThreadState::in_library_work;
@@ -106,8 +107,6 @@ class ExitState {
   /// may destroy the lock object, if that object is static. `is_closed` then ends the sleep, so
   /// that the thread can undo what it has begun in Redis.
   struct AcquireScope : Pinned {
-    /// Makes mark() return the address of `is_closed` on the calling thread, until this guard is
-    /// destroyed.
     explicit AcquireScope(const std::atomic<bool>& is_closed) noexcept { mark() = &is_closed; }
     ~AcquireScope() { mark() = nullptr; }
     /// Returns the `is_closed` flag of the calling thread's scope, or null outside a scope.
@@ -126,7 +125,6 @@ class ExitState {
     in_library_work,  // the thread has a LibraryThread, so only exit() can end it
     ending,           // its thread_local variables are being destroyed, or have been
   };
-  /// Returns the calling thread's ThreadState, for reading or writing.
   [[nodiscard]] static ThreadState& thread_state() noexcept {
     return ForkSafeThreadLocal<ExitState, ThreadState>::get();
   }

@@ -19,12 +19,9 @@ class Failure : public std::runtime_error {
  public:
   enum class Kind { final, transient };  // transient: may succeed on a new connection
 
-  /// Creates a failure with the error code `code` and the message `text`. `kind` says whether a
-  /// retry may succeed.
   Failure(errc code, const std::string& text, Kind kind = Kind::final)
       : std::runtime_error(text), code_(code), kind_(kind) {}
 
-  /// Returns the error code that the application will see.
   [[nodiscard]] errc code() const noexcept { return code_; }
   /// Returns a Failure with the same code and kind, and with `text` as its message.
   [[nodiscard]] Failure with(const std::string& text) const { return {code_, text, kind_}; }

@@ -140,12 +140,11 @@ class Gate {
  private:
   /// A thread that is blocked at the gate, and sleeps on the condition variable `changed`.
   struct WaitingThread final : Waiter {
-    /// Wakes the blocked thread, which then checks whether it can enter. Does not admit the thread.
     void wake() noexcept override { changed.notify_one(); }
     std::condition_variable changed;
   };
 
-  /// The functions below require mutex_ to be held, except wake_front(), which locks it.
+  // The functions below require mutex_ to be held, except wake_front(), which locks it.
 
   /// Admits `waiter` if the gate is free. Returns whether the waiter is inside.
   [[nodiscard]] bool try_admit(Waiter& waiter) {
@@ -191,10 +190,8 @@ class Gate {
   std::list<Waiter*> queue_;  // guarded by mutex_
 };
 
-/// A guard that leaves the gate at the end of a scope. Set `gate` to null to stay inside.
+/// A guard that leaves an entered gate at the end of a scope. Set `gate` to null to stay inside.
 struct LeaveGate : Pinned {
-  /// Takes a gate that the caller has already entered, and that the destructor will leave. If
-  /// `entered` is null, the guard does nothing.
   explicit LeaveGate(Gate* entered) : gate(entered) {}
   ~LeaveGate() {
     if (gate) gate->leave();

@@ -18,7 +18,7 @@ namespace redis_lock::detail {
 template <class Job>
 class JobSet : Pinned {
  public:
-  /// Creates an empty set whose child jobs will run on `loop`. The loop must outlive the set.
+  /// `loop` must outlive the set.
   explicit JobSet(Loop& loop) : loop_(loop) {}
 
   /// Returns the running child jobs, the oldest first.

@@ -52,14 +52,12 @@ class FunctionRef;
 template <class Result, class... Arguments>
 class FunctionRef<Result(Arguments...)> {
  public:
-  /// Stores the address of `function`, without copying or calling the function.
   template <class Function>
   explicit FunctionRef(const Function& function)
       : function_(&function), call_([](const void* called, Arguments... arguments) -> Result {
           return (*static_cast<const Function*>(called))(std::forward<Arguments>(arguments)...);
         }) {}
 
-  /// Calls the referenced function with `arguments`, and returns its result.
   Result operator()(Arguments... arguments) const {
     return call_(function_, std::forward<Arguments>(arguments)...);
   }

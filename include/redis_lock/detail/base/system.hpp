@@ -49,11 +49,9 @@ namespace redis_lock::detail {
 /// A guard that does nothing, for Windows, which has neither pthread_cancel() nor POSIX signals.
 class NothingToBlock : Pinned {
  public:
-  /// Does nothing.
   NothingToBlock() noexcept {}  // not defaulted, to avoid warnings about unused variables
   ~NothingToBlock() {}
 
-  /// Does nothing, because Windows has no SIGPIPE to discard.
   void discard_pending() const noexcept {}
 };
 using PthreadCancelGuard = NothingToBlock;
@@ -67,7 +65,6 @@ using SigpipeBlock = NothingToBlock;
 /// exception. See pthreads(7) and pthread_setcancelstate(3).
 class PthreadCancelGuard : Pinned {
  public:
-  /// Disables pthread_cancel() for the calling thread, and saves the previous state.
   PthreadCancelGuard() noexcept { ::pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before_); }
   ~PthreadCancelGuard() { ::pthread_setcancelstate(before_, nullptr); }
 
@@ -80,7 +77,6 @@ class PthreadCancelGuard : Pinned {
 /// without calling the application's handler. See sigprocmask(2).
 class SignalBlock : Pinned {
  public:
-  /// Blocks all signals except fault signals on the calling thread, and saves the previous mask.
   SignalBlock() noexcept {
     sigset_t all;
     sigfillset(&all);
@@ -99,7 +95,6 @@ class SignalBlock : Pinned {
 /// discard_pending(), no handler of the application is called. The destructor restores the mask.
 class SigpipeBlock : Pinned {
  public:
-  /// Blocks SIGPIPE on the calling thread, and records whether that signal was already pending.
   SigpipeBlock() {
     sigemptyset(&sigpipe_);
     sigaddset(&sigpipe_, SIGPIPE);
@@ -216,7 +211,6 @@ inline void schedule_normally() noexcept {
 #endif
 }
 
-/// Returns the operating system's id of the calling process.
 [[nodiscard]] inline long process_id() noexcept {
 #ifdef _WIN32
   return ::_getpid();
@@ -262,6 +256,9 @@ class ForkGuard : Pinned {
   /// Locks the mutex that fork() waits for. Proceeds without the mutex if a running fork() does not
   /// finish within about half a second. An application's fork handler may be waiting for this
   /// thread, or may be the caller.
+  ///
+  /// It polls, because a std::timed_mutex does not survive fork(). In libc++, that class consists
+  /// of a mutex and a condition variable, which the child could inherit while a waiter uses them.
   ForkGuard() noexcept {
     for (int i = 0; i < 3000 && !guard_.try_lock(); ++i) {
       const PthreadCancelGuard no_cancellation;

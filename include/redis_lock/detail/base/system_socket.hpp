@@ -191,11 +191,8 @@ class OpenSockets {
   /// Opens a socket with open_socket(), and returns it, or no_socket on failure. Does not record
   /// the socket, because Windows has no fork().
   [[nodiscard]] static Socket open(int family) noexcept { return open_socket(family); }
-  /// Closes `socket`.
   static void close(Socket socket) noexcept { ::closesocket(socket); }
-  /// Does nothing, because no socket is recorded on Windows.
   static void mark_waiting(Socket, bool) noexcept {}
-  /// Does nothing, because no socket is recorded on Windows.
   static void end_waits() noexcept {}
 #else
   /// Opens a socket with open_socket(), records it, and returns it. Returns no_socket if the socket
@@ -291,8 +288,6 @@ inline void forget_unsent(Socket socket) noexcept {
                sizeof at_once);
 }
 
-/// Switches the socket to blocking mode if `is_blocking` is true, and to non-blocking mode
-/// otherwise.
 inline void set_blocking(Socket socket, bool is_blocking) noexcept {
 #ifdef _WIN32
   unsigned long does_not_wait = is_blocking ? 0 : 1;
@@ -349,8 +344,6 @@ inline void send_at_once(Socket socket) noexcept {
 /// periodically.
 class WakeupFd : Pinned {
  public:
-  /// Opens a non-blocking eventfd on Linux, and a non-blocking pipe on other POSIX systems. If that
-  /// fails, or on Windows, descriptor() returns no_socket.
   WakeupFd() noexcept {
 #if defined(__linux__)
     ends_.fill(above_standard_streams(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)));
@@ -402,12 +395,10 @@ class WakeupFd : Pinned {
 class Epoll : Pinned {
  public:
 #ifdef __linux__
-  /// Creates an empty epoll set. If that fails, is_open() is false.
   Epoll() noexcept : set_(above_standard_streams(::epoll_create1(EPOLL_CLOEXEC))) {}
   ~Epoll() {
     if (is_open()) close_socket(set_);
   }
-  /// Returns whether the constructor has succeeded in creating the epoll set.
   [[nodiscard]] bool is_open() const noexcept { return set_ != no_socket; }
 
   /// Makes wait() report `number` when the socket is readable, or writable if its events include
@@ -424,8 +415,7 @@ class Epoll : Pinned {
   }
   /// Stops watching `socket`, without closing it. Does nothing if it is not in the set.
   void remove(Socket socket) const noexcept { ::epoll_ctl(set_, EPOLL_CTL_DEL, socket, nullptr); }
-  /// Waits for at most `timeout` milliseconds, or forever if it is -1. Appends the numbers of the
-  /// ready sockets to `ready`.
+  /// Waits for at most `timeout` milliseconds. Appends the numbers of the ready sockets to `ready`.
   void wait(int timeout, std::vector<std::uint64_t>& ready) const {
     std::array<epoll_event, 64> events;
     const int count = ::epoll_wait(set_, events.data(), int{events.size()}, timeout);
@@ -439,13 +429,9 @@ class Epoll : Pinned {
  private:
   const Socket set_;
 #else
-  /// Returns false, because this system has no epoll.
   [[nodiscard]] static bool is_open() noexcept { return false; }
-  /// Does nothing and returns 0, because this system has no epoll.
   [[nodiscard]] static int add(const pollfd&, std::uint64_t, bool) noexcept { return 0; }
-  /// Does nothing, because this system has no epoll.
   static void remove(Socket) noexcept {}
-  /// Returns immediately and reports no socket, because this system has no epoll.
   static void wait(int, std::vector<std::uint64_t>&) noexcept {}
 #endif
 };

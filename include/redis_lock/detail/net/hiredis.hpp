@@ -106,6 +106,9 @@ class OpensslUse : Pinned {
 
   /// Makes exit() wait for the guarded threads. Call it after OpenSSL is initialized, because exit
   /// handlers run in reverse order of registration.
+  ///
+  /// The handler polls, because a static condition variable would be destroyed by exit() while a
+  /// late thread may still notify it, and a forked child could inherit its mutex locked.
   static void register_exit_handler() {
     static std::atomic<bool> is_registered{false};
     if (is_registered.exchange(true)) return;

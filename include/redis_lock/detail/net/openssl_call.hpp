@@ -76,6 +76,10 @@ class OpensslCall : Pinned {
     return gate.forks > 0 && Clock::now() < closed_until_.load();
   }
   /// Sleeps briefly between two checks of a gate. Is not a cancellation point.
+  ///
+  /// Waiting for a condition variable instead is not safe. The child would inherit the waiters of
+  /// that variable without their threads, and fork() in a signal handler could find its mutex
+  /// locked.
   static void pause() noexcept {
     const PthreadCancelGuard no_cancellation;
     std::this_thread::sleep_for(std::chrono::microseconds{100});
