@@ -323,7 +323,8 @@ class QuorumSimulation {
     const auto& to = processes_[sent.process].to[i];
     return to.number == sent.connection &&
            std::any_of(to.unanswered.begin(), to.unanswered.end(), [&](const Request& each) {
-             return each.id == sent.request.id && each.kind == sent.request.kind;
+             return each.id == sent.request.id && each.kind == sent.request.kind &&
+                    each.sent == sent.request.sent;
            });
   }
   /// Tells the process that an answer is late. A long wait goes on while the node answers the WaitMonitor.
