@@ -21,6 +21,7 @@
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/detail/protocol/scripts.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/lock.hpp>
 #include <redis_lock/options.hpp>
@@ -83,11 +84,10 @@ void GuardingLock<Backend>::guarded_set(const std::string& key, std::string_view
   detail::require_size("key", key, detail::size_limit::name);
   detail::require_size("value", value, detail::size_limit::value);
   if (ttl == no_expiry) {
-    this->state().evaluate("guarded_set", "redis.call('SET', KEYS[1], ARGV[1])", {key},
-                           {std::string(value)});
+    this->state().evaluate("guarded_set", detail::set_value_script, {key}, {std::string(value)});
   } else {
     this->state().evaluate(
-        "guarded_set", "redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])", {key},
+        "guarded_set", detail::set_expiring_value_script, {key},
         {std::string(value), std::to_string(detail::clamp_duration(ttl).count())});
   }
 }

@@ -227,33 +227,14 @@ inline constexpr KeptReply idempotent_script{};
                                            const std::vector<std::string>& arguments,
                                            std::string_view lock, std::string_view id,
                                            const KeptReply* kept = nullptr) {
-  // The SET changes nothing: see the comment above release_script.
-  constexpr std::string_view condition{
-      "if redis.call('GET', KEYS[#KEYS]) ~= table.remove(ARGV) then "
-      "local id = redis.call('GET', KEYS[#KEYS]) "
-      "local write = redis.pcall('SET', KEYS[#KEYS], '', id and 'NX' or 'XX', 'PX', 1) "
-      "if write and (write.err:find('READONLY') or write.err:find('NOREPLICAS')) then "
-      "return write end "
-      "return {err = id and 'LEASELOST the lock is not held under this id' "
-      "or 'LEASELOST the lock is gone'} elseif table.remove(KEYS) then end "};
-  // The script is the argument of the wrapper. So no local variable of the wrapper is in its scope,
-  // and an assignment that lacks `local` cannot change one.
-  constexpr std::string_view wrapper{
-      "return (function(script) "
-      "local key, ms = table.remove(KEYS), table.remove(ARGV) local kept = redis.call('GET', key) "
-      "if kept and kept:sub(1, 6) ~= 'reply:' then return {err = 'ERR ' .. key .. ' keeps no "
-      "reply'} elseif kept then return cmsgpack.unpack(kept:sub(7)) end "
-      "local reply = script() if type(reply) ~= 'table' or not reply.err then "
-      "redis.call('SET', key, 'reply:' .. cmsgpack.pack(reply), 'PX', ms) end return reply "
-      "end)(function() "};
   std::string text{script};
   // A #! line must stay first. The prologue adds no line break, so that the line numbers in the
   // server's error messages still match the application's script.
   const auto begin =
       script.substr(0, 2) == "#!" ? std::min(text.find('\n'), text.size() - 1) + 1 : 0;
   if (kept && kept->expire.empty()) kept = nullptr;  // idempotent_script
-  if (kept) text.insert(begin, wrapper).append("\nend)");
-  text.insert(begin, condition);
+  if (kept) text.insert(begin, keep_reply_prologue).append(keep_reply_epilogue);
+  text.insert(begin, guard_prologue);
   const auto key_count = std::to_string(keys.size() + (kept ? 2 : 1));
   std::vector<std::string_view> words{"EVAL", text, key_count};
   words.insert(words.end(), keys.begin(), keys.end());
