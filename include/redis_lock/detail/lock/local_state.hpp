@@ -1,0 +1,326 @@
+#pragma once
+
+// The part of a lock object that a forked child does not share with its parent. It has the steps
+// that blocking calls and asynchronous waits have in common.
+
+#include <atomic>
+#include <cstdint>
+#include <exception>
+#include <functional>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include <redis_lock/detail/base/async_wait.hpp>
+#include <redis_lock/detail/base/cancellation.hpp>
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/base/gate.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/base/system.hpp>
+#include <redis_lock/detail/base/thread.hpp>
+#include <redis_lock/detail/lock/event_dispatcher.hpp>
+#include <redis_lock/detail/lock/lease.hpp>
+#include <redis_lock/detail/lock/queue_outage.hpp>
+#include <redis_lock/detail/lock/renewer.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/event.hpp>
+#include <redis_lock/options.hpp>
+
+namespace redis_lock::detail {
+
+/// The arguments of Backend::acquire(), besides the lease to fill in.
+template <class Backend>
+struct AcquireArguments {
+  const Deadline& deadline;        // when to stop waiting for the lock
+  const Deadline& retry_deadline;  // when to stop retrying if Redis is unreachable
+  Cancellation* cancellation;      // ends the wait early; may be null
+  IdSource& ids;
+  typename Backend::ReusedState& memory;
+  /// An earlier acquisition of this lock object whose release Redis may not have confirmed yet, or
+  /// null if there is none.
+  std::shared_ptr<Lease> follows;
+  /// A value whose appearance in Redis also ends the wait, or null if there is none.
+  AwaitedValue* awaited;
+  bool contended = false;     // output: another acquisition held or wanted the lock
+  Time outage_since = never;  // see OperationLimits::outage_since
+};
+
+/// Connects a LockState with the other states of the same SharedLock, which has one for the writer
+/// and one for each reading thread. For other lock classes, both functions are null.
+struct SharedLockHooks {
+  /// Throws if the calling thread holds one of the other states, and so would wait for itself.
+  /// Called before a wait that has no deadline.
+  std::function<void(const char* operation)> refuse_holder{};
+  /// Returns an acquisition of another state whose release is not confirmed yet, or null if there
+  /// is none: see LockState::releasing().
+  std::function<std::shared_ptr<Lease>()> releasing{};
+};
+
+/// The state of one lock object in one process: the queue of its callers, the current acquisition,
+/// and the steps of acquiring and releasing.
+///
+/// Threads and asynchronous waits queue at `gate`. The one caller that is inside the gate talks to
+/// Redis, and stays inside for as long as it holds the lock. Asynchronous waits pass false for
+/// `may_block`, which leaves all blocking work to other threads.
+template <class Backend>
+struct LocalState {
+  using LeasePtr = std::shared_ptr<typename Backend::Lease>;
+
+  /// Creates the state of the lock `name`, with a free gate and a new EventDispatcher. Keeps
+  /// references to the backend, the options and the hooks, which must outlive this object.
+  LocalState(Backend& its_backend, const std::string& name, const Options& its_options,
+             const SharedLockHooks& its_siblings, std::shared_ptr<WaitList> its_waits)
+      : backend(its_backend),
+        options(its_options),
+        siblings(its_siblings),
+        dispatcher(new_shared<EventDispatcher>(backend.client().counters(), name, options,
+                                               renewer ? renewer->callbacks() : nullptr)),
+        pending_waits(std::move(its_waits)) {}
+
+  Backend& backend;
+  const Options& options;
+  const SharedLockHooks& siblings;
+  /// The Client's Renewer, or null if the Client has no threads (over a borrowed context).
+  Renewer* const renewer = backend.renewer();
+  /// The renewer if it must watch each lease, to renew the lease or to report its loss. Otherwise
+  /// null. Start it before acquiring, so that a failure to start its thread leaves no lock held.
+  Renewer* const loss_reporter =
+      options.auto_renewal || options.on_lost || options.on_event ? renewer : nullptr;
+  /// Identifies the calling thread. It is copied from the pool of callback threads, so that both
+  /// use the thread-local variables of the same copy of the library.
+  const CallingThread this_thread = renewer ? renewer->callbacks()->this_thread : CallingThread{};
+  /// Invokes the callbacks of the lock object.
+  const std::shared_ptr<EventDispatcher> dispatcher;
+  /// The waits that must end before the lock object is destroyed. They share ownership of the list.
+  const std::shared_ptr<WaitList> pending_waits;
+  Gate gate;
+  // Only the caller inside the gate uses the following five members.
+  IdSource ids{options.id.empty() ? options.id_prefix : options.id + id_mark};
+  typename Backend::ReusedState memory;
+  QueueOutage outage;
+  /// True if the previous holder has handed `latest` to the next caller that enters the gate.
+  bool passed_on = false;
+  unsigned handoffs = 0;  // hand-offs since the lock was last acquired from Redis
+  // Threads outside the gate may also read the following members.
+  /// True from the acquisition of `latest` until its unlock, even if the lease is lost meanwhile.
+  std::atomic<bool> held{false};
+  /// The this_thread.number() of the latest holder, or 0 if that was an asynchronous wait.
+  std::atomic<std::uint64_t> thread{0};
+  /// The number of threads that have handed the lock off, but still use this object.
+  std::atomic<int> passing{0};
+  std::mutex mutex;  // guards the next two members for threads outside the gate
+  LeasePtr latest;   // the current or most recent acquisition; null before the first
+  std::weak_ptr<const void> life_of_holder;  // expires when `thread` ends
+
+  /// Returns whether the calling thread has acquired the lock by a blocking call, and the lock has
+  /// not been unlocked since. A lost lease still counts.
+  [[nodiscard]] bool is_held_by_this_thread() const noexcept {
+    return held.load(std::memory_order_relaxed) &&
+           thread.load(std::memory_order_relaxed) == this_thread.number();
+  }
+
+  /// Returns whether the lock was acquired by a blocking call, and not by an asynchronous wait.
+  [[nodiscard]] bool is_held_by_a_thread() const noexcept {
+    return thread.load(std::memory_order_relaxed) != 0;
+  }
+
+  /// Returns whether another thread has acquired the lock, and has not ended.
+  [[nodiscard]] bool is_held_by_running_thread() {
+    const std::lock_guard guard{mutex};
+    return held && is_held_by_a_thread() && !is_held_by_this_thread() && !life_of_holder.expired();
+  }
+
+  /// Returns the current or most recent acquisition, or null if there has been none.
+  [[nodiscard]] LeasePtr get_latest() {
+    const std::lock_guard guard{mutex};
+    return latest;
+  }
+
+  // The functions below are called inside the gate.
+
+  /// Takes over the lock that the previous holder has handed off, and returns the time from which
+  /// the caller holds it. Returns nothing if there was no hand-off. If the lease is lost or too
+  /// short to rely on, releases the lock in Redis and returns nothing. `may_block` is passed on to
+  /// release().
+  [[nodiscard]] std::optional<Time> accept_handoff(bool may_block) {
+    if (!std::exchange(passed_on, false)) return std::nullopt;
+    const auto now = Time::clock::now();
+    if (is_surely_good(now)) {
+      latest->end_counted.store(false, std::memory_order_relaxed);  // set by the hand-off
+      return now;
+    }
+    try {
+      (void)release(latest, may_block);
+    } catch (const std::exception&) {  // no thread held it, so none needs the error
+    }
+    return std::nullopt;
+  }
+  /// Leaves the gate without the lock. If the previous holder has handed the lock off to this
+  /// caller, queues its release. `may_block` is passed on to accept_handoff().
+  void abandon_turn(bool may_block) noexcept {
+    const PthreadCancelGuard no_cancellation;
+    if (accept_handoff(may_block)) {
+      forget(*latest);
+      latest->end_counted = true;
+      backend.abandon(*latest, memory);
+    }
+    gate.leave();
+  }
+
+  /// Returns a new Lease for Backend::acquire() to fill in.
+  [[nodiscard]] LeasePtr make_lease() const {
+    auto lease = backend.make_lease();
+    lease->dispatcher = dispatcher;
+    return lease;
+  }
+  /// Returns the latest acquisition whose release Redis may not have confirmed yet, or null if
+  /// there is none. Also considers the other states of a SharedLock.
+  [[nodiscard]] std::shared_ptr<Lease> follows() const {
+    auto other = siblings.releasing ? siblings.releasing() : nullptr;
+    if (!latest || !latest->release_deferred || latest->end_counted) return other;
+    if (other && other->since.load() > latest->since.load()) return other;
+    return latest;
+  }
+  /// Returns the arguments for Backend::acquire(), with no cancellation and no awaited value.
+  [[nodiscard]] AcquireArguments<Backend> make_arguments(const Deadline& deadline,
+                                                         const Deadline& retry_deadline) {
+    return {deadline, retry_deadline, nullptr, ids, memory, follows(), nullptr};
+  }
+  /// Applies the failure of an earlier caller in the queue to the caller that is now inside the
+  /// gate, whose call began at `called`. Throws that Failure if the caller has spent all of its
+  /// retry_for in the queue. Otherwise returns the time from which its retry_for counts, or `never`
+  /// if no outage concerns it.
+  [[nodiscard]] Time inherit_outage(Time called) const {
+    return outage.is_known() ? outage.inherit(called, retry_for()) : never;
+  }
+  /// Records for the callers in the queue that the caller at the front has given up, unless the
+  /// reason concerns only that caller: a final error, or its own deadline. `entered` is when the
+  /// caller reached the front, and `outage_since` is the time from which its retry_for was counted,
+  /// or `never` if it inherited no outage.
+  void record_outage(const Failure& failure, Time entered, Time outage_since,
+                     const Deadline& retry_deadline) {
+    if (failure.is_transient() && Time::clock::now() < retry_deadline.at())
+      outage.record(failure, entered, outage_since, retry_for());
+  }
+  /// Makes a lease that Redis has just granted the latest acquisition, and registers it with the
+  /// renewer if necessary. Returns the current time, as the time of the acquisition. If it runs out
+  /// of memory, abandons the lease and throws.
+  Time take(LeasePtr lease) {
+    // Jitter spreads out the renewals of leases that were acquired together.
+    lease->jitter = lease->certain / 30 / (1 + static_cast<unsigned char>(lease->id.back()) % 16);
+    const auto now = Time::clock::now();
+    if (options.auto_renewal) lease->renewed_until = after(now, options.max_hold);
+    try {
+      if (loss_reporter) loss_reporter->watch(lease);
+    } catch (const std::exception&) {  // out of memory
+      backend.abandon(*lease, memory);
+      throw;
+    }
+    handoffs = 0;
+    const std::lock_guard guard{mutex};
+    latest = std::move(lease);
+    return now;
+  }
+  /// Marks the latest acquisition as held, and counts it in the statistics. `holder` is the number
+  /// of the holding thread, or 0 for an asynchronous wait. `called` is when the wait began.
+  /// `contended` is true if another acquisition held or wanted the lock. Returns the lease if the
+  /// caller must report `acquired` to on_event, and null otherwise.
+  [[nodiscard]] LeasePtr hold(Time called, Time acquired, bool contended, std::uint64_t holder) {
+    latest->since.store(acquired, std::memory_order_relaxed);
+    dispatcher->counters().acquired(acquired - called, contended);
+    auto reported = dispatcher->on_event ? latest : nullptr;
+    thread.store(holder, std::memory_order_relaxed);
+    held.store(true, std::memory_order_release);
+    return reported;
+  }
+
+  /// Marks the latest acquisition as held by the calling thread, and counts it in the statistics.
+  /// `life` is the thread's system::life_of_this_thread(). `called` is when the wait began.
+  /// `contended` is true if another acquisition held or wanted the lock. Returns the lease if the
+  /// caller must report `acquired` to on_event, and null otherwise.
+  [[nodiscard]] LeasePtr hold_by_thread(Time called, Time acquired, bool contended,
+                                        const std::shared_ptr<const void>& life) {
+    const auto holder = this_thread.number();
+    if (holder != thread.load(std::memory_order_relaxed)) {
+      const std::lock_guard guard{mutex};
+      life_of_holder = life;
+    }
+    return hold(called, acquired, contended, holder);
+  }
+
+  /// Hands the lock to a waiting caller of this lock object, without releasing it in Redis. Returns
+  /// true if the lock was handed off: the calling thread has then left the gate. Returns false if
+  /// no caller took it, or if the lease is too short: the calling thread must then release the
+  /// lock.
+  [[nodiscard]] bool hand_off() {
+    // Once the gate is open, the next holder owns this lease, and may destroy it.
+    auto& lease = *latest;
+    const auto now = Time::clock::now();
+    if (!is_surely_good(now)) return false;
+    const bool was_lost = lease.end_counted.exchange(true, std::memory_order_relaxed);
+    const auto held_for = lease.held_for(now);
+    const auto reported = dispatcher->on_event ? latest : nullptr;
+    ++handoffs;
+    passed_on = true;
+    ++passing;
+    // Still inside if no caller entered, or if one entered and has already left.
+    const bool is_inside = !gate.leave_unordered();
+    const bool is_passed = !is_inside || !std::exchange(passed_on, false);
+    if (is_inside && is_passed) gate.leave();
+    // `latest` may now be a later acquisition that another thread has handed off. Releasing that
+    // one also ends this thread's turn.
+    if (!is_passed) latest->end_counted = was_lost;
+    const bool has_ended = is_passed && !was_lost;
+    if (has_ended) dispatcher->counters().ended(Event::Kind::released, held_for);
+    --passing;  // from here, the next holder may destroy the lock object, as with std::mutex
+    if (has_ended && reported)
+      reported->dispatcher->notify({Event::Kind::released, {}, reported->id, held_for});
+    return is_passed;
+  }
+  /// Stops the renewals of `lease`, and releases it. Returns `released` or `lost`, or nothing if
+  /// the result will be reported later. If `may_block` is false, the backend leaves the wait for
+  /// Redis to another thread, if it can. Throws Error if the release fails.
+  std::optional<Event::Kind> release(const LeasePtr& lease, bool may_block) {
+    forget(*lease);
+    try {
+      return backend.release(lease, memory, may_block);
+    } catch (const Failure& failure) {
+      throw error_of("unlock", dispatcher->name(), failure);
+    } catch (const std::exception&) {  // out of memory
+      backend.abandon(*lease, memory);
+      throw;
+    }
+  }
+
+ private:
+  /// Returns whether the latest lease may be handed off to another caller of this lock object,
+  /// without a new acquisition in Redis. Returns false if the lease is lost. With auto_renewal, the
+  /// lease must have at least a third of its duration left at `now`, and must not have reached
+  /// max_hold. Without auto_renewal, the lease must have its whole duration left, or have no
+  /// expiry.
+  [[nodiscard]] bool is_surely_good(Time now) const {
+    const auto& lease = *latest;
+    const bool is_renewed = options.auto_renewal;
+    const auto end = lease.expires_at.load(std::memory_order_relaxed);
+    const auto least = is_renewed ? lease.certain / 3 : lease.certain;
+    const bool in_time = end == never || end - now >= least;
+    return in_time && !lease.is_lost() && (!is_renewed || now < lease.renewed_until);
+  }
+
+  /// Returns Endpoint::retry_for of the lock's Client: how long an operation is retried while Redis
+  /// is unreachable.
+  [[nodiscard]] milliseconds retry_for() const { return backend.client().endpoint().retry_for; }
+
+  /// Stops renewing the lease and reporting its loss. Does not wait for a renewal in flight.
+  void forget(Lease& lease) const {
+    lease.is_unlocking = true;
+    if (renewer) renewer->forget_soon(lease);
+  }
+};
+
+}  // namespace redis_lock::detail
