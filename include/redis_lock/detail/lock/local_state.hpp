@@ -150,7 +150,7 @@ struct LocalState {
   [[nodiscard]] std::optional<Time> accept_handoff(bool may_block) {
     if (!std::exchange(passed_on, false)) return std::nullopt;
     const auto now = Time::clock::now();
-    if (is_surely_good(now)) {
+    if (has_lease_for_handoff(now)) {
       latest->end_counted.store(false, std::memory_order_relaxed);  // set by the hand-off
       return now;
     }
@@ -261,7 +261,7 @@ struct LocalState {
     // Once the gate is open, the next holder owns this lease, and may destroy it.
     auto& lease = *latest;
     const auto now = Time::clock::now();
-    if (!is_surely_good(now)) return false;
+    if (!has_lease_for_handoff(now)) return false;
     const bool was_lost = lease.end_counted.exchange(true, std::memory_order_relaxed);
     const auto held_for = lease.held_for(now);
     const auto reported = dispatcher->on_event ? latest : nullptr;
@@ -303,7 +303,7 @@ struct LocalState {
   /// lease must have at least a third of its duration left at `now`, and must not have reached
   /// max_hold. Without auto_renewal, the lease must have its whole duration left, or have no
   /// expiry.
-  [[nodiscard]] bool is_surely_good(Time now) const {
+  [[nodiscard]] bool has_lease_for_handoff(Time now) const {
     const auto& lease = *latest;
     const bool is_renewed = options.auto_renewal;
     const auto end = lease.expires_at.load(std::memory_order_relaxed);
