@@ -86,6 +86,14 @@ enum class BlpopResult { signalled, timed_out, unblocked, moving, refused_fracti
 /// PTTL, and cannot acquire the lock. For a permit of a Semaphore, a yielding attempt runs the Lua
 /// script `set_acquire_script`, and the script itself prevents the overtaking.
 struct AcquireAttempt {
+  /// How an attempt treats the other waiters.
+  enum class Approach : unsigned char {
+    direct,     // takes the lock if it is free
+    yielding,   // leaves a free lock to a waiter that is being woken at this moment
+    following,  // needs a BLPOP of 1 ms first, because a release of this Client is unconfirmed
+    waited      // may have taken a signal, by a BLPOP or in an abandoned attempt
+  };
+
   const Keys& keys;
   /// The id to acquire the lock under, and the lifetime of signals in milliseconds.
   std::string_view id, signal_expire;
@@ -99,8 +107,7 @@ struct AcquireAttempt {
   bool clears_signal = false;
   /// The value whose existence makes the lock unnecessary, or null if there is none.
   AwaitedValue* awaited = nullptr;
-  /// True if this acquisition may have taken a signal, by a BLPOP or in an abandoned attempt.
-  bool has_waited = false;
+  Approach approach = Approach::direct;
   /// If true, a harmless script call follows the SET, to check that the server runs scripts.
   /// Without scripts, the lock could never be released.
   bool checks_scripting = false;
@@ -113,8 +120,6 @@ struct AcquireAttempt {
   std::size_t release_at = 0, set_at = 0;
   /// True if this writer has closed the writer gate, and waits for the readers to release.
   bool holds_writer_gate = false;
-  /// True if the attempt leaves a free lock to a waiter that is being woken at this moment.
-  bool yields = false;
 
   /// The outcome of the SET or script. The scripts of a SharedLock and a Semaphore return the first
   /// three as numbers.
@@ -128,11 +133,12 @@ struct AcquireAttempt {
   [[nodiscard]] bool is_for_lock() const noexcept { return keys.kind == Keys::Kind::lock; }
   /// Returns whether a grant comes with a fencing token.
   [[nodiscard]] bool is_fenced() const noexcept { return !keys.fence.empty(); }
+  [[nodiscard]] bool yields() const noexcept { return approach == Approach::yielding; }
   /// Returns whether the attempt has a BLPOP.
   [[nodiscard]] bool is_blocking() const noexcept { return block_time > block_time.zero(); }
   /// Returns whether the attempt only sends PTTL, and so cannot acquire the lock. That is so if it
   /// yields, and is for a Lock or a write lock.
-  [[nodiscard]] bool only_reads() const noexcept { return yields && !keys.is_set(); }
+  [[nodiscard]] bool only_reads() const noexcept { return yields() && !keys.is_set(); }
 
   /// Appends the attempt's commands, and records the indexes of their replies. `expire` is the
   /// lease in milliseconds, or empty for a lease without expiry.
@@ -176,7 +182,9 @@ struct AcquireAttempt {
   /// for a Lock with fencing. Sends nothing.
   [[nodiscard]] ScriptCall call(std::string_view expire) const {
     const auto& [lock, signal, fence, kind, peer_key, drained, capacity] = keys;
-    const std::string_view waited = has_waited ? "waited" : yields ? "yields" : "";
+    const std::string_view waited = approach == Approach::waited ? "waited"
+                                    : yields()                   ? "yields"
+                                                                 : "";
     const std::string_view once = tries_once ? "once" : "";
     if (keys.is_set())
       return {&set_acquire_script,
