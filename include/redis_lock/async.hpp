@@ -34,8 +34,9 @@ class Waiting {
 
   /// Cancels the wait, unless its callback has already begun. The callback is then called soon,
   /// with an empty guard. If Redis has granted the lock, or grants it later, the lock is released.
-  /// Any thread may call this at any time, and more than once. Does not block. Does nothing in a
-  /// forked child.
+  /// Any thread may call this at any time, and more than once. Waits neither for Redis nor for the
+  /// end of the callback. If another thread is about to call the callback with the lock, blocks
+  /// until that call begins. Does nothing in a forked child.
   void cancel() const noexcept {
     if (const auto wait = wait_.lock()) wait->cancel();
   }
