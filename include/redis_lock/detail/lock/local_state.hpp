@@ -4,6 +4,7 @@
 // that blocking calls and asynchronous waits have in common.
 
 #include <atomic>
+#include <condition_variable>
 #include <cstdint>
 #include <exception>
 #include <functional>
@@ -71,8 +72,7 @@ template <class Backend>
 struct LocalState {
   using LeasePtr = std::shared_ptr<typename Backend::Lease>;
 
-  /// Creates the state of the lock `name`, with a free gate and a new EventDispatcher. Keeps
-  /// references to the backend, the options and the hooks, which must outlive this object.
+  /// The backend, the options and the hooks must outlive this object.
   LocalState(Backend& its_backend, const std::string& name, const Options& its_options,
              const SharedLockHooks& its_siblings, std::shared_ptr<WaitList> its_waits)
       : backend(its_backend),
@@ -111,8 +111,6 @@ struct LocalState {
   std::atomic<bool> held{false};
   /// The this_thread.number() of the latest holder, or 0 if that was an asynchronous wait.
   std::atomic<std::uint64_t> thread{0};
-  /// The number of threads that have handed the lock off, but still use this object.
-  std::atomic<int> passing{0};
   std::mutex mutex;  // guards the next two members for threads outside the gate
   LeasePtr latest;   // the current or most recent acquisition; null before the first
   std::weak_ptr<const void> life_of_holder;  // expires when `thread` ends
@@ -139,6 +137,14 @@ struct LocalState {
   [[nodiscard]] LeasePtr get_latest() {
     const std::lock_guard guard{mutex};
     return latest;
+  }
+
+  /// Blocks until no thread that has handed the lock off uses this object any more. Call it only
+  /// once, before the object is destroyed.
+  void await_handoffs() {
+    if (--handoff_users_ == 0) return;
+    std::unique_lock guard{mutex};
+    handoffs_finished_.wait(guard, [this] { return are_handoffs_finished_; });
   }
 
   // The functions below are called inside the gate.
@@ -239,10 +245,8 @@ struct LocalState {
     return reported;
   }
 
-  /// Marks the latest acquisition as held by the calling thread, and counts it in the statistics.
-  /// `life` is the thread's system::life_of_this_thread(). `called` is when the wait began.
-  /// `contended` is true if another acquisition held or wanted the lock. Returns the lease if the
-  /// caller must report `acquired` to on_event, and null otherwise.
+  /// Calls hold() with the calling thread as the holder. `life` is that thread's
+  /// system::life_of_this_thread().
   [[nodiscard]] LeasePtr hold_by_thread(Time called, Time acquired, bool contended,
                                         const std::shared_ptr<const void>& life) {
     const auto holder = this_thread.number();
@@ -267,7 +271,7 @@ struct LocalState {
     const auto reported = dispatcher->on_event ? latest : nullptr;
     ++handoffs;
     passed_on = true;
-    ++passing;
+    ++handoff_users_;
     // Still inside if no caller entered, or if one entered and has already left.
     const bool is_inside = !gate.leave_unordered();
     const bool is_passed = !is_inside || !std::exchange(passed_on, false);
@@ -277,7 +281,7 @@ struct LocalState {
     if (!is_passed) latest->end_counted = was_lost;
     const bool has_ended = is_passed && !was_lost;
     if (has_ended) dispatcher->counters().ended(Event::Kind::released, held_for);
-    --passing;  // from here, the next holder may destroy the lock object, as with std::mutex
+    finish_handoff();  // from here, the next holder may destroy the lock object, as with std::mutex
     if (has_ended && reported)
       reported->dispatcher->notify({Event::Kind::released, {}, reported->id, held_for});
     return is_passed;
@@ -298,6 +302,15 @@ struct LocalState {
   }
 
  private:
+  /// Ends the calling thread's use of this object in hand_off(). Takes the mutex only if
+  /// await_handoffs() is waiting for this thread.
+  void finish_handoff() {
+    if (--handoff_users_ > 0) return;
+    const std::lock_guard guard{mutex};
+    are_handoffs_finished_ = true;
+    handoffs_finished_.notify_one();
+  }
+
   /// Returns whether the latest lease may be handed off to another caller of this lock object,
   /// without a new acquisition in Redis. Returns false if the lease is lost. With auto_renewal, the
   /// lease must have at least a third of its duration left at `now`, and must not have reached
@@ -312,8 +325,6 @@ struct LocalState {
     return in_time && !lease.is_lost() && (!is_renewed || now < lease.renewed_until);
   }
 
-  /// Returns Endpoint::retry_for of the lock's Client: how long an operation is retried while Redis
-  /// is unreachable.
   [[nodiscard]] milliseconds retry_for() const { return backend.client().endpoint().retry_for; }
 
   /// Stops renewing the lease and reporting its loss. Does not wait for a renewal in flight.
@@ -321,6 +332,11 @@ struct LocalState {
     lease.is_unlocking = true;
     if (renewer) renewer->forget_soon(lease);
   }
+
+  /// The number of threads inside hand_off(), plus one until await_handoffs() is called.
+  std::atomic<int> handoff_users_{1};
+  bool are_handoffs_finished_ = false;  // guarded by `mutex`
+  std::condition_variable handoffs_finished_;
 };
 
 }  // namespace redis_lock::detail

@@ -1,0 +1,203 @@
+#pragma once
+
+// The steps of a blocking call, such as lock(). LockState::acquire() takes them in order.
+
+#include <algorithm>
+#include <memory>
+#include <optional>
+#include <string>
+#include <system_error>
+#include <utility>
+
+#include <redis_lock/detail/base/async_wait.hpp>
+#include <redis_lock/detail/base/cancellation.hpp>
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/exit_state.hpp>
+#include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/base/gate.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/base/system.hpp>
+#include <redis_lock/detail/lock/event_dispatcher.hpp>
+#include <redis_lock/detail/lock/local_state.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/event.hpp>
+
+namespace redis_lock::detail {
+
+/// One blocking call that acquires a lock, from its start to hold() or end_without_lock().
+///
+/// The lock object can be closed during any step: by exit(), by a callback, or by a thread that
+/// destroys the object while this call runs in one of its callbacks. So the caller checks
+/// may_continue() before each step, and end_without_lock() undoes what the steps have done.
+///
+/// If a step throws, the destructor leaves the gate, and then reports the failure to on_wait_ended.
+///
+/// Threads. Only the calling thread uses this object.
+template <class Backend>
+class BlockingAcquisition : Pinned {
+ public:
+  using LeasePtr = typename LocalState<Backend>::LeasePtr;
+
+  /// `operation` is the function name for error messages. `cancellation` may be null.
+  BlockingAcquisition(LocalState<Backend>& state, const char* operation, const Deadline& deadline,
+                      Cancellation* cancellation)
+      : state_(state), operation_(operation), deadline_(deadline), cancellation_(cancellation) {
+    if (!is_in_callback_ || !may_continue()) return;
+    // The destructor of the lock object waits for callbacks, so it must be able to end this call.
+    cancellation_ = callback_guard_.emplace(state.pending_waits, cancellation).cancellation();
+    prepare_for_destruction();
+  }
+
+  /// Returns false if an earlier step has ended the wait, or if the lock object is closed.
+  [[nodiscard]] bool may_continue() noexcept {
+    if (status_ == CallStatus::running && waits_.has_ended()) status_ = CallStatus::closed;
+    return status_ == CallStatus::running;
+  }
+
+  /// Keeps may_continue() and end_without_lock() usable if a callback destroys the lock object
+  /// while this call is outside the gate.
+  void prepare_for_destruction() noexcept {
+    kept_alive_ = {state_.pending_waits, state_.dispatcher};
+  }
+
+  /// Blocks until it is this caller's turn among the callers of the lock object. Ends the wait at
+  /// the deadline, or on cancellation.
+  void enter_gate() {
+    report_.emplace(state_.dispatcher);
+    life_of_thread_ = &system::life_of_this_thread();
+    contended_ = !state_.gate.try_enter();
+    called_at_ = Time::clock::now();
+    const auto abandon_turn = [this] { state_.abandon_turn(true); };
+    if (contended_ &&
+        !(deadline_.at() > called_at_ &&
+          state_.gate.enter(deadline_, cancellation_, FunctionRef<void()>{abandon_turn})))
+      return give_up();
+    inside_.gate = &state_.gate;
+  }
+
+  /// Takes over the lock if the previous holder has handed it off, and returns whether it did.
+  [[nodiscard]] bool accept_handoff() {
+    acquired_at_ = state_.accept_handoff(true);
+    return acquired_at_.has_value();
+  }
+
+  /// Returns the arguments for Backend::acquire().
+  [[nodiscard]] AcquireArguments<Backend> make_arguments(const Deadline& retry_deadline,
+                                                         AwaitedValue* awaited) const {
+    auto arguments = state_.make_arguments(deadline_, retry_deadline);
+    arguments.cancellation = cancellation_;
+    arguments.awaited = awaited;
+    return arguments;
+  }
+
+  /// Does what must precede Backend::acquire(): applies an outage that an earlier caller has met,
+  /// starts the renewer, and pauses if another thread runs exit(). Throws Failure.
+  void prepare_request(AcquireArguments<Backend>& arguments) {
+    arguments.outage_since = state_.inherit_outage(called_at_);
+    requested_at_ = contended_ ? Time::clock::now() : called_at_;
+    if (state_.loss_reporter) state_.loss_reporter->start();
+    ExitState::wait_for_possible_exit(cancellation_);
+  }
+
+  /// Handles the result of Backend::acquire(). Makes `lease` the latest acquisition if it
+  /// `is_granted`, and otherwise ends the wait.
+  void on_result(bool is_granted, LeasePtr lease, const AcquireArguments<Backend>& arguments) {
+    state_.outage.clear();
+    contended_ = contended_ || arguments.contended;
+    if (arguments.awaited && arguments.awaited->found) {
+      report_->succeed();
+      status_ = CallStatus::ended;
+    } else if (is_granted) {
+      acquired_at_ = state_.take(std::move(lease));
+    } else {
+      give_up();
+    }
+  }
+
+  /// Handles a Failure of prepare_request() or Backend::acquire(). Throws it as an Error, unless
+  /// the call was cancelled or the lock object is closed, which may have caused the Failure.
+  void on_failure(const Failure& failure, const AcquireArguments<Backend>& arguments) {
+    if (!may_continue()) return;
+    if (cancellation_ && cancellation_->requested()) return give_up();
+    if (requested_at_)
+      state_.record_outage(failure, *requested_at_, arguments.outage_since,
+                           arguments.retry_deadline);
+    throw report_->fail(error_of(operation_, dispatcher_.name(), failure));
+  }
+
+  /// Makes the calling thread the holder, which stays inside the gate. Then notifies on_event,
+  /// which may destroy the lock object.
+  void hold() {
+    report_->succeed();
+    inside_.gate = nullptr;
+    const auto waited = *acquired_at_ - called_at_;
+    if (const auto lease =
+            state_.hold_by_thread(called_at_, *acquired_at_, contended_, *life_of_thread_))
+      lease->dispatcher->notify({Event::Kind::acquired, {}, lease->id, waited});
+  }
+
+  /// Leaves the gate, and notifies on_wait_ended. If the lock object is closed, releases whatever
+  /// the call has acquired, and throws operation_canceled.
+  ///
+  /// During exit(), an exception could abort the program. So the call first waits as if the lock
+  /// were held, and returns normally at its deadline or its cancellation.
+  void end_without_lock() {
+    if (status_ == CallStatus::ended) {
+      if (inside_.gate) std::exchange(inside_.gate, nullptr)->leave();
+      report_.reset();
+      // In a callback, the destructor of the lock object may have been the one to cancel the call.
+      if (!callback_guard_ || !waits_.has_ended()) return;
+    }
+    const auto message = describe(operation_, dispatcher_.name());  // while the object exists
+    if (acquired_at_) (void)state_.release(state_.latest, true);
+    if (std::exchange(inside_.gate, nullptr)) state_.abandon_turn(true);
+    if (ExitState::has_begun() && !is_in_callback_) {
+      const auto now = Time::clock::now();
+      sleep_until(std::clamp(deadline_.at(), now, now + longest_block_at_exit), cancellation_);
+      if (Time::clock::now() < now + longest_block_at_exit) return;
+    }
+    throw std::system_error(std::make_error_code(std::errc::operation_canceled),
+                            message + "the lock object is being destroyed");
+  }
+
+ private:
+  enum class CallStatus : unsigned char {
+    running,
+    ended,  // by the deadline, a cancellation or the awaited value
+    closed  // the lock object is being destroyed, or is gone
+  };
+
+  /// How long a call on a closed lock object blocks during exit() before it throws.
+  static constexpr milliseconds longest_block_at_exit{10'000};
+
+  /// Ends the wait as cancelled or timed out.
+  void give_up() noexcept {
+    (void)report_->give_up(contended_, cancellation_);
+    status_ = CallStatus::ended;
+  }
+
+  LocalState<Backend>& state_;
+  const WaitList& waits_ = *state_.pending_waits;
+  const EventDispatcher& dispatcher_ = *state_.dispatcher;
+  /// The owners of waits_ and dispatcher_. Null until prepare_for_destruction().
+  std::pair<std::shared_ptr<WaitList>, std::shared_ptr<EventDispatcher>> kept_alive_;
+  const char* const operation_;
+  const Deadline& deadline_;
+  Cancellation* cancellation_;
+  const bool is_in_callback_ = state_.this_thread.is_in_callback();
+
+  CallStatus status_ = CallStatus::running;
+  bool contended_ = false;  // true if another acquisition held or wanted the lock
+  const std::shared_ptr<const void>* life_of_thread_ = nullptr;
+  Time called_at_{};
+  std::optional<Time> requested_at_;  // when this caller began to talk to Redis, if it has
+  std::optional<Time> acquired_at_;   // when the lock was granted or handed off, if it was
+
+  // In this order, so that on_wait_ended runs outside the gate.
+  std::optional<ReentrantCallGuard> callback_guard_;  // set if the call comes from a callback
+  std::optional<BlockingWaitReporter> report_;        // set by enter_gate()
+  LeaveGate inside_{nullptr};
+};
+
+}  // namespace redis_lock::detail
