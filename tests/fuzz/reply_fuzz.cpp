@@ -18,14 +18,14 @@
 
 #include <fcntl.h>
 
+#include <redis_lock/detail/lock/acquisition_driver.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
-#include <redis_lock/detail/net/async_operation.hpp>
 #include <redis_lock/detail/net/borrowed_connection.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
-#include <redis_lock/detail/net/pending_connection.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/net/release_outbox.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/redis_lock.hpp>
 
@@ -186,11 +186,11 @@ void use_borrowed_lock(ScriptedServer& server, std::string_view) {
 
 /// The greeting of new connections.
 void greet(ScriptedServer& server, std::string_view) {
-  const auto topology =
-      std::make_shared<Topology>(endpoint_with_setup(), std::make_shared<Counters>());
+  const auto connector =
+      std::make_shared<Connector>(endpoint_with_setup(), std::make_shared<Counters>());
   while (server.listens()) {
     try {
-      const auto connection = topology->connect(0, never);
+      const auto connection = connector->connect(0, never);
     } catch (const Failure& fault) {
       const std::string_view text = fault.what();
       check(text.find(password) == text.npos, "no error shows the password");
@@ -208,7 +208,12 @@ void defer(ScriptedServer&, std::string_view) {
   options.on_error = [&](const Error&) { ++failed; };
   const auto dispatcher = std::make_shared<EventDispatcher>(counters, "n", options);
   {
-    OperationRunner runner{endpoint, std::make_shared<Topology>(endpoint, counters)};
+    const auto loop = std::make_shared<Loop>();
+    loop->stop();  // so that only this thread talks to the server
+    std::optional<ReleaseOutbox> outbox;
+    OperationRunner runner{
+        endpoint, counters, {[&](ReleaseList all) { outbox->send_later(std::move(all)); }}};
+    outbox.emplace(runner, *loop);
     const auto work = [&](Connection& connection) { return owner(connection, keys->lock); };
     for (int i = 0; i < 3; ++i) {
       attempt([&] { (void)runner.perform({0ms}, work); });
@@ -219,10 +224,10 @@ void defer(ScriptedServer&, std::string_view) {
         lease->dispatcher = dispatcher;
         lease->since = Time::clock::now();
         const auto release = [&] { return std::make_unique<BackgroundRelease>(lease); };
-        if (runner.defer(keys->lock, release)) ++sent;
+        if (outbox->try_send_now(keys->lock, release)) ++sent;
       }
     }
-    runner.drain_all();
+    outbox->flush({});
   }
   const auto stats = counters->snapshot();
   check(failed == stats.lost + stats.abandoned, "no release fails twice");

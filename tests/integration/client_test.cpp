@@ -8,7 +8,6 @@
 #include <redis_lock/detail/lock/maintenance.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/statistics.hpp>
-#include <redis_lock/detail/net/topology.hpp>
 
 #include "integration.hpp"
 #include "support/environment.hpp"
@@ -234,11 +233,13 @@ class Idle : public ::testing::Test {
 
 TEST_F(Idle, ConnectionsAreClosedByTheBackgroundThread) {
   const auto endpoint = server.endpoint();
-  const auto servers = std::make_shared<detail::Topology>(endpoint, counters);
-  detail::OperationRunner runner{endpoint, servers, longest_idle};
   const auto loop = std::make_shared<detail::Loop>();
+  std::vector<detail::Time> requested_runs;
+  detail::ConnectionPool::Hooks hooks;
+  hooks.maintain_by = [&](detail::Time time) { requested_runs.push_back(time); };
+  detail::OperationRunner runner{endpoint, counters, hooks, longest_idle};
   const auto maintenance =
-      std::make_shared<detail::Maintenance>(*loop, [&] { return runner.drain_idle(); });
+      std::make_shared<detail::Maintenance>(*loop, [&] { return runner.pool().maintain(); });
   loop->add(maintenance);
   loop->start();
   const std::unique_ptr<detail::Loop, void (*)(detail::Loop*)> stops_loop{
@@ -247,11 +248,10 @@ TEST_F(Idle, ConnectionsAreClosedByTheBackgroundThread) {
     const auto start = detail::Time::clock::now();
     use(runner, 20);
     EXPECT_EQ(connections(), 20 + watcher);
-    const auto plan = runner.take_plan();
-    ASSERT_TRUE(plan);
-    EXPECT_GE(*plan, start + longest_idle);
-    EXPECT_FALSE(runner.take_plan()) << "once is enough";
-    maintenance->run_by(*plan);
+    const auto runs = std::exchange(requested_runs, {});
+    ASSERT_EQ(runs.size(), 1U) << "once is enough";
+    EXPECT_GE(runs.front(), start + longest_idle);
+    maintenance->run_by(runs.front());
     EXPECT_TRUE(are_connected(watcher)) << connections();
     EXPECT_GE(detail::Time::clock::now(), start + longest_idle);
   }
@@ -259,14 +259,13 @@ TEST_F(Idle, ConnectionsAreClosedByTheBackgroundThread) {
 
 TEST_F(Idle, OneConnectionIsKeptWhileALockIsHeld) {
   const auto endpoint = server.endpoint();
-  detail::OperationRunner runner{endpoint, std::make_shared<detail::Topology>(endpoint, counters),
-                                 10ms};
+  detail::OperationRunner runner{endpoint, counters, {}, 10ms};
   const auto maintain_later = [&] {
     std::this_thread::sleep_for(20ms);
-    return runner.drain_idle();
+    return runner.pool().maintain();
   };
   use(runner, 3);
-  auto hold = runner.reservations().hold();
+  auto hold = runner.pool().hold();
   for (int i = 0; i < 2; ++i) EXPECT_NE(maintain_later(), detail::never);
   EXPECT_TRUE(are_connected(1 + watcher)) << connections();
   hold.reset();

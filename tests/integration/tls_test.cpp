@@ -8,7 +8,7 @@
 
 #include <hiredis/hiredis_ssl.h>
 
-#include <redis_lock/detail/net/operation_runner.hpp>
+#include <redis_lock/detail/net/connector.hpp>
 
 #include "support/awaited.hpp"
 #include "support/no_lock_analysis.hpp"
@@ -40,18 +40,14 @@ TEST_F(OverTls, CheckingForAPendingReplyDoesNotBlock) {
   namespace detail = redis_lock::detail;
   auto at = endpoint();
   at.command_timeout = 10s;
-  const auto topology =
-      std::make_shared<detail::Topology>(at, std::make_shared<detail::Counters>());
-  detail::OperationRunner runner{at, topology};
-  runner.return_to_pool(topology->connect(0, detail::never));
+  const auto connector =
+      std::make_shared<detail::Connector>(at, std::make_shared<detail::Counters>());
+  const auto connection = connector->connect(0, detail::never);
   const auto keys = std::make_shared<const detail::Keys>(detail::Keys{"lock:x", "lock-signal:x"});
   const auto target =
       std::make_shared<const detail::ReleaseTarget>(detail::ReleaseTarget{keys, "id", "1000"});
   server.pause();
-  EXPECT_TRUE(runner.defer(
-      keys->lock, [&] { return std::make_unique<detail::PendingRelease>(target, detail::never); }));
-  const auto connection = runner.take_drained(0);
-  ASSERT_TRUE(connection);
+  connection->defer(std::make_unique<detail::PendingRelease>(target, detail::never));
   EXPECT_NO_THROW(connection->receive_pending()) << "a read that blocks ends with a timeout";
   server.resume();
 }

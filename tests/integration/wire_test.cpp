@@ -1,7 +1,7 @@
 // The commands and scripts that are sent. For company, tests/interop has Python processes.
 
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/pending_connection.hpp>
+#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
 
 #include "integration.hpp"
@@ -63,9 +63,9 @@ TEST_F(OnTheWire, OnlyScriptsThatTheServerDoesNotKnowAreSentAsText) {
   add_call(commands, {&reset_script, {"lock:n", "lock-signal:n"}, {"1000"}});
   Replies replies;
   const auto sent = sent_by([&] {
-    const auto topology = std::make_shared<Topology>(redis_lock::Endpoint::parse(proxy.uri()),
-                                                     std::make_shared<Counters>());
-    replies = topology->connect(0, never)->exchange(commands);
+    const auto connector = std::make_shared<Connector>(redis_lock::Endpoint::parse(proxy.uri()),
+                                                       std::make_shared<Counters>());
+    replies = connector->connect(0, never)->exchange(commands);
   });
   EXPECT_EQ(sent.size(), 6U);
   ASSERT_EQ(replies.size(), 4U);

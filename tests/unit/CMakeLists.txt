@@ -9,6 +9,7 @@ set(sources
   acquire_test.cpp
   callbacks_test.cpp
   cancellation_test.cpp
+  connection_pool_test.cpp
   validate_test.cpp
   deadline_test.cpp
   doubt_test.cpp

@@ -23,16 +23,6 @@ TEST(Timeout, IsTheSameInTheFormOfTheSystemButADayAtMost) {
   EXPECT_EQ(system::to_milliseconds(system::to_timeout(milliseconds::max())), 24h);
 }
 
-/// A context of hiredis whose server is the other end of the pair, as connect() would leave it.
-Context over(SocketPair& pair) {
-  Context context{::redisConnectFd(pair.give_ours_away())};
-  if (!system::sockets_wait) {
-    system::set_blocking(context->fd, false);
-    context->flags &= ~REDIS_BLOCK;
-  }
-  return context;
-}
-
 /// Its server is the other end of a socket pair.
 class OverHiredis : public ::testing::Test {
  protected:

@@ -4,6 +4,8 @@
 #include <string_view>
 #include <utility>
 
+#include <redis_lock/detail/net/hiredis.hpp>
+
 #include "support/socket.hpp"
 
 namespace redis_lock_test {
@@ -40,5 +42,15 @@ class SocketPair {
  private:
   Socket ours_, peer_;
 };
+
+/// A context of hiredis whose server is the other end of the pair, as connect() would leave it.
+inline redis_lock::detail::Context over(SocketPair& pair) {
+  redis_lock::detail::Context context{::redisConnectFd(pair.give_ours_away())};
+  if (!system::sockets_wait) {
+    system::set_blocking(context->fd, false);
+    context->flags &= ~REDIS_BLOCK;
+  }
+  return context;
+}
 
 }  // namespace redis_lock_test

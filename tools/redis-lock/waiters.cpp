@@ -17,8 +17,8 @@
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/keyspace.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
-#include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/endpoint.hpp>
@@ -193,7 +193,7 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
 /// Counts the waiters on the server that owns `slot`. Returns nothing if not every blocked client
 /// was seen to queue again.
 [[nodiscard]] std::optional<Waiters> count_on(const Target& target, int database,
-                                              const std::shared_ptr<detail::Topology>& servers,
+                                              const std::shared_ptr<detail::Connector>& servers,
                                               detail::Slot slot) {
   const auto asking = servers->connect(slot, detail::never);
   // A waiter is briefly unblocked between two BLPOPs, so check twice.
@@ -285,10 +285,10 @@ std::vector<std::string> blocked_clients(const std::string& client_list, int dat
 std::optional<Waiters> count_waiters(const Target& target, std::string& why) {
   const auto& endpoint = target.endpoint;
   const auto servers =
-      std::make_shared<detail::Topology>(endpoint, std::make_shared<detail::Counters>());
+      std::make_shared<detail::Connector>(endpoint, std::make_shared<detail::Counters>());
   try {
     std::vector<std::future<std::optional<Waiters>>> counts;
-    for (const auto slot : servers->fetch_slot_map().one_slot_of_each()) {
+    for (const auto slot : servers->topology().fetch_slot_map().one_slot_of_each()) {
       counts.push_back(std::async(std::launch::async, [&, slot] {
         return count_on(target, endpoint.database, servers, slot);
       }));
@@ -299,8 +299,8 @@ std::optional<Waiters> count_waiters(const Target& target, std::string& why) {
       const auto waiters = count.get();
       known = known && waiters;
       for (const auto& [name, number] : waiters.value_or(Waiters{}))
-        all[{name.first,
-             detail::name_under(name.second, servers->is_cluster(), target.key_prefix)}] += number;
+        all[{name.first, detail::name_under(name.second, servers->topology().is_cluster(),
+                                            target.key_prefix)}] += number;
     }
     if (known) return all;
     why = "some clients block for longer than they were watched";

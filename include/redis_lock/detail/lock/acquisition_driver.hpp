@@ -8,7 +8,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/lock/keyspace.hpp>
-#include <redis_lock/detail/net/pending_connection.hpp>
+#include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/protocol/acquisition.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 
@@ -22,7 +22,7 @@ namespace redis_lock::detail {
 template <class Clock = Time::clock, class NextId = std::string_view()>
 struct AcquisitionDriver {
   /// An acquisition may block, so it never gets the reserved connection.
-  static constexpr bool uses_reserved = false;
+  static constexpr bool is_batch = false;
 
   Acquisition& acquisition;
   const NextId* next_id = nullptr;  // null if the acquisition is never retried

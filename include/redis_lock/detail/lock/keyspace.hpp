@@ -168,7 +168,9 @@ void walk_locks(ClientState& client, const char* operation, const LockKeys& lock
   const auto perform = [&](Slot slot, const auto& work) {
     return client.run_operation(operation, locks.prefix(), client.limits(slot), work);
   };
-  const auto fetch_slot_map = [&](Connection&) { return client.topology()->fetch_slot_map(); };
+  const auto fetch_slot_map = [&](Connection&) {
+    return client.runner().topology().fetch_slot_map();
+  };
   const auto is_other = [&](const std::string& key) { return !locks.may_have(key); };
   const auto is_open = [&](Slot slot) {
     return client.is_cluster() && perform(slot, has_open_slot);

@@ -9,9 +9,9 @@
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/lock/renewer.hpp>
 #include <redis_lock/detail/net/async_operation.hpp>
+#include <redis_lock/detail/net/batch_driver.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
-#include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
@@ -25,12 +25,11 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   /// Prepares to renew the leases in `batch`, and sends nothing until advance(). `until` is the
   /// deadline of the renewal. `client` owns `runner` and `loop`, and is kept alive while advance()
   /// runs.
-  ServerRenewal(Leases batch, Time until, OperationRunner& runner,
-                const std::shared_ptr<Topology>& topology, Loop& loop,
+  ServerRenewal(Leases batch, Time until, OperationRunner& runner, Loop& loop,
                 std::weak_ptr<const void> client)
       : RenewalJob(std::move(batch), until),
         client_(std::move(client)),
-        operation_(runner, topology, loop, *this, *this,
+        operation_(runner, loop, *this, *this,
                    {milliseconds::zero(), until, nullptr, leases.front()->slot}, until) {}
 
   /// Continues the renewal without blocking. Once the operation has finished, records its failure
@@ -67,7 +66,7 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
 
   /// Builds an extension to the full lease for each lease that has no result yet, and returns the
   /// step `exchange`.
-  [[nodiscard]] Step send(Connection&) override {
+  [[nodiscard]] Step begin(Connection&) override {
     commands_.clear();
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;

@@ -21,6 +21,7 @@
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/async_operation.hpp>
+#include <redis_lock/detail/net/batch_driver.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/topology.hpp>
@@ -66,7 +67,7 @@ struct ProbeTarget {
 /// A probe that cannot get a connection proves nothing about the waiters' own connections: the
 /// server may be at its maxclients, or the sentinels may be down. The waits then continue until the
 /// holder's lease should have ended. Probes normally use the Client's reserved connection. If the
-/// reserved connection breaks, the waits on its server start again (see Reservations).
+/// reserved connection breaks, the waits on its server start again (see ConnectionPool).
 ///
 /// The monitor also wakes the first waiter when a min_hold of this Client ends, which is the time
 /// for which Options::min_hold keeps a released lock taken. The monitor never grants a lock: only
@@ -103,7 +104,7 @@ class WaitMonitor final : public Loop::Job {
       end();
       if (deadline_.may_move()) ends_at_ = deadline_.at();
       monitor_.loop_.start();
-      auto server = monitor_.topology_->presumed_server_of(target_.slot);
+      auto server = monitor_.topology_.presumed_server_of(target_.slot);
       const auto now = Time::clock::now();
       const std::lock_guard guard{monitor_.mutex_};
       auto& lock = monitor_.find(target_, value_, now);
@@ -210,12 +211,8 @@ class WaitMonitor final : public Loop::Job {
 
   /// Creates a monitor without waits. A probe gets slightly more than `command_timeout` for its
   /// reply. The objects that are passed by reference must stay alive until stop() has returned.
-  WaitMonitor(OperationRunner& runner, std::shared_ptr<Topology> topology, Loop& loop,
-              milliseconds command_timeout)
-      : runner_(runner),
-        topology_(std::move(topology)),
-        loop_(loop),
-        probe_timeout_(command_timeout + milliseconds{10}) {}
+  WaitMonitor(OperationRunner& runner, Loop& loop, milliseconds command_timeout)
+      : runner_(runner), loop_(loop), probe_timeout_(command_timeout + milliseconds{10}) {}
 
   /// Schedules a probe of the lock `target` for shortly after `time`. Until `time`,
   /// Options::min_hold keeps the released lock taken. If the lock is free afterwards, the probe
@@ -245,7 +242,7 @@ class WaitMonitor final : public Loop::Job {
       } else if (!lock.schedule.is_due(now)) {
         run_by(lock.schedule.due());
       } else {
-        lock.probed_server = topology_->presumed_server_of(lock.target.slot);
+        lock.probed_server = topology_.presumed_server_of(lock.target.slot);
         due[text_of(lock.probed_server)].push_back(&lock);
       }
     }
@@ -289,7 +286,7 @@ class WaitMonitor final : public Loop::Job {
     ProbeBatch(WaitMonitor& monitor, std::vector<MonitoredLock*> locks)
         : monitor_(monitor),
           locks_(std::move(locks)),
-          operation_(monitor.runner_, monitor.topology_, monitor.loop_, *this, *this,
+          operation_(monitor.runner_, monitor.loop_, *this, *this,
                      {milliseconds::zero(), never, nullptr, locks_.front()->target.slot}) {}
 
     /// Continues the probes without blocking. Once they have finished or failed, applies the
@@ -316,7 +313,7 @@ class WaitMonitor final : public Loop::Job {
    private:
     /// Builds the probes of all locks in the batch, and returns the step `exchange`. Also sets the
     /// time by which each wait on these locks needs the probe's reply.
-    [[nodiscard]] Step send(Connection& connection) override {
+    [[nodiscard]] Step begin(Connection& connection) override {
       const bool is_first_try = std::exchange(sent_, Time::clock::now()) == Time{};
       server_ = connection.server();
       replies_.clear();
@@ -433,7 +430,7 @@ class WaitMonitor final : public Loop::Job {
   /// Starts one batch of probes for `locks`, which are all on the same server, and marks each lock
   /// as being probed. If this function throws, the probes of these locks remain due.
   void start_batch(const std::vector<MonitoredLock*>& locks, Time now) {
-    batches_.begin(std::make_shared<ProbeBatch>(*this, locks));
+    batches_.begin(new_shared<ProbeBatch>(*this, locks));
     for (auto* const lock : locks) {
       const auto& waits = lock->waits;
       lock->probing =
@@ -444,7 +441,7 @@ class WaitMonitor final : public Loop::Job {
   }
 
   OperationRunner& runner_;
-  const std::shared_ptr<Topology> topology_;
+  const Topology& topology_ = runner_.topology();
   Loop& loop_;
   const milliseconds probe_timeout_;
   JobSet<ProbeBatch> batches_{loop_};

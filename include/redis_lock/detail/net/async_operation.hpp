@@ -1,5 +1,7 @@
 #pragma once
 
+// Runs one operation on the I/O loop.
+
 #include <algorithm>
 #include <exception>
 #include <memory>
@@ -12,9 +14,12 @@
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/connection_pool.hpp>
+#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/pending_connection.hpp>
-#include <redis_lock/detail/net/pipeline.hpp>
+#include <redis_lock/detail/net/reply_wait.hpp>
+#include <redis_lock/detail/net/retry_policy.hpp>
 #include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
@@ -44,16 +49,15 @@ class AsyncOperation : Pinned {
   /// loop runs `job` whenever advance() should be called. The operation does not wait for a
   /// connection or a reply beyond `until`. `first` is an idle connection for the first attempt; if
   /// it is null, the operation finds its own.
-  AsyncOperation(OperationRunner& runner, std::shared_ptr<Topology> topology, Loop& loop,
-                 Loop::Job& job, const Driver& drive, const OperationLimits& limits,
-                 Time until = never, std::unique_ptr<Connection> first = nullptr)
+  AsyncOperation(OperationRunner& runner, Loop& loop, Loop::Job& job, const Driver& drive,
+                 const OperationLimits& limits, Time until = never,
+                 std::unique_ptr<Connection> first = nullptr)
       : runner_(runner),
-        topology_(std::move(topology)),
         loop_(loop),
         job_(job),
         drive_(drive),
         limits_(limits),
-        attempts_(limits_, *topology_),
+        retries_(limits_, *connector_),
         until_(until),
         connection_(std::move(first)) {}
 
@@ -87,7 +91,7 @@ class AsyncOperation : Pinned {
   }
   /// Ends the operation, and returns its connection to the pool. A connection on which the
   /// operation's replies are still pending is closed instead.
-  void give_up() noexcept { runner_.return_to_pool(abandon()); }
+  void give_up() noexcept { pool_.give_back(abandon()); }
 
   /// Ends the operation in whatever state it is. Returns the connection on which the latest attempt
   /// was granted the lock or may still run, or null if there is none.
@@ -96,8 +100,8 @@ class AsyncOperation : Pinned {
     auto connection = take_connection();
     pending_connection_.reset();
     if (!ask_connection_) return connection;
-    runner_.return_to_pool(
-        std::move(connection));  // it has replied; only the ASK target is pending
+    // The first server has replied, and only the ASK target is pending.
+    pool_.give_back(std::move(connection));
     return std::move(ask_connection_);
   }
 
@@ -117,7 +121,8 @@ class AsyncOperation : Pinned {
     over
   };
   using Action = Step::Action;
-  static constexpr bool uses_reserved = std::remove_reference_t<Driver>::uses_reserved;
+  using Choice = ConnectionPool::Choice;
+  static constexpr bool is_batch = std::remove_reference_t<Driver>::is_batch;
 
   /// How late the server may be in ending a long wait before it is nudged. An idle server checks
   /// timeouts every 100 ms, and then ends all expired waits, so a thousand waits cost one wake-up.
@@ -144,28 +149,28 @@ class AsyncOperation : Pinned {
   /// Starts an attempt: takes an idle connection, queues for the reserved one, or opens a new one.
   void start(Time now) {
     if (!connection_ && takes_idle_) {
-      if (uses_reserved) connection_ = runner_.take_reserved(limits_.slot);
-      if (!connection_ && uses_reserved && queue(now)) return;
-      if (!connection_) connection_ = runner_.take_idle(limits_.slot);
+      if (is_batch) connection_ = pool_.take(limits_.slot, Choice::reserved);
+      if (!connection_ && is_batch && queue(now)) return;
+      if (!connection_) connection_ = pool_.take(limits_.slot, Choice::unreserved);
     }
     if (connection_) return begin(now);
-    const auto by = std::min(attempts_.begin_to_connect(), until_);
-    pending_connection_ = topology_->begin_connect(limits_.slot, by, loop_.waker_for(job_));
+    const auto by = std::min(retries_.begin_to_connect(), until_);
+    pending_connection_ = connector_->begin_to_master(limits_.slot, by, loop_.waker_for(job_));
     state_ = State::connecting;
     connect(now);
   }
   /// Queues for the server's reserved connection, and returns whether the operation must keep
   /// waiting for it. Returns false if the operation has obtained that connection. Also returns
-  /// false in three cases in which the operation should open a new connection. The first is that
+  /// false in three cases in which the operation should use another connection. The first is that
   /// the server has no reserved connection. The second is that the reserved connection is still
   /// busy at the time at which it should have been idle. The third is that the operation has queued
   /// for half of the time that it had left.
   [[nodiscard]] bool queue(Time now) {
     if (std::exchange(state_, State::queued) != State::queued)
       queued_until_ = until_ == never ? never : now + (until_ - now) / 2;
-    const auto server = topology_->presumed_server_of(limits_.slot);
-    due_ = std::min(queued_until_, runner_.reservations().queue(server, loop_.waker_for(job_)));
-    connection_ = runner_.take_reserved(limits_.slot);  // another thread may have returned it
+    due_ = std::min(queued_until_, pool_.queue_for_reserved(limits_.slot, loop_.waker_for(job_)));
+    connection_ =
+        pool_.take(limits_.slot, Choice::reserved);  // another thread may have returned it
     return !connection_ && now < due_;
   }
   /// Continues to open the connection without blocking, and starts the driver once it is open.
@@ -178,7 +183,7 @@ class AsyncOperation : Pinned {
   /// Throws Failure if opening fails or `until_` has passed.
   [[nodiscard]] std::unique_ptr<Connection> open() {
     loop_.forget_sockets_of(job_);  // the next step may close them
-    auto opened = topology_->advance(pending_connection_);
+    auto opened = connector_->advance(pending_connection_);
     if (opened) {
       pending_connection_.reset();
     } else if (Time::clock::now() >= until_) {
@@ -203,14 +208,13 @@ class AsyncOperation : Pinned {
   /// a reserved connection to this server, `connection_` becomes that one. A driver that may not
   /// use the reserved connection then gets another connection first.
   void begin(Time now) {
-    if (uses_reserved) {
-      runner_.reserve(*connection_);
-    } else if (!has_set_aside_ && runner_.set_aside(connection_)) {
+    if (!has_set_aside_ && pool_.reserve_if_needed(*connection_) && !is_batch) {
+      pool_.give_back(std::move(connection_));
       has_set_aside_ = takes_idle_ = true;
       return start(now);
     }
     has_set_aside_ = false;
-    runner_.begin_use(*connection_, limits_);
+    runner_.assign(*connection_, limits_);
     perform(drive_.begin(*connection_), now);
   }
 
@@ -250,7 +254,7 @@ class AsyncOperation : Pinned {
       if (resend_) resend_->replace(replies_, repeated_);
     } catch (const Failure& failure) {
       if (!ask_connection_) throw;
-      lose(topology_->ask_target_failed(ask_connection_->server(), failure));
+      lose(runner_.topology().ask_target_failed(ask_connection_->server(), failure));
     }
     handle_replies(now);
   }
@@ -272,17 +276,16 @@ class AsyncOperation : Pinned {
   /// ASK target. Does not block.
   void handle_replies(Time now) {
     if (ask_connection_) loop_.forget_sockets_of(job_);
-    topology_->keep_ask_connection(std::move(ask_connection_));
+    pool_.give_back(std::move(ask_connection_));
     resend_ = connection_->resend(drive_.commands(), replies_);
     if (!resend_) return perform(drive_.on_replies(*connection_, replies_), now);
     if (!resend_->is_for_ask_target())
       return ask(*connection_, resend_->commands(), milliseconds::zero(), now);
     state_ = State::redirecting;
-    ask_connection_ = topology_->take_ask_connection(resend_->server());
+    ask_connection_ = pool_.take_ask_target(resend_->server());
     if (!ask_connection_) {
-      pending_connection_ =
-          new_shared<PendingConnection>(*topology_, PendingConnection::Purpose::ask_target,
-                                        resend_->server(), loop_.waker_for(job_));
+      pending_connection_ = connector_->begin_to(Connector::Purpose::ask_target, resend_->server(),
+                                                 loop_.waker_for(job_));
     }
     redirect(now);
   }
@@ -305,7 +308,7 @@ class AsyncOperation : Pinned {
   /// BatchDriver, marks only the replies to those commands as lost.
   /// Otherwise throws the failure.
   void lose(const Failure& failure) {
-    if (!uses_reserved) throw Failure{failure};
+    if (!is_batch) throw Failure{failure};
     resend_->lose(replies_);
   }
 
@@ -317,7 +320,7 @@ class AsyncOperation : Pinned {
     runner_.outages().end(connection_->server());
     lease_end_ = lease_end;
     state_ = State::over;
-    if (!lease_end) runner_.return_to_pool(take_connection());
+    if (!lease_end) pool_.give_back(take_connection());
   }
 
   /// Handles a failed attempt. If RetryPolicy allows a retry, gives up the connection and sets the
@@ -326,18 +329,18 @@ class AsyncOperation : Pinned {
   void fail(const Failure& failure) {
     loop_.forget_sockets_of(job_);
     pending_connection_.reset();
-    if (connection_) runner_.note_failure(*connection_, failure);
-    failure_ = attempts_.failed(failure, connection_.get());
+    if (connection_) pool_.report_failure(*connection_, failure);
+    failure_ = retries_.failed(failure, connection_.get());
     if (failure_) {
       state_ = State::over;
       return;
     }
     // If no connection could be opened, another thread may have returned one to the pool.
     takes_idle_ = !connection_ || is_connection_limit(failure);
-    runner_.return_to_pool(take_connection());
-    ask_connection_.reset();
+    pool_.give_back(take_connection());
+    pool_.give_back(std::move(ask_connection_));
     resend_.reset();
-    due_ = attempts_.next_at();
+    due_ = retries_.next_attempt_at();
     state_ = State::backing_off;
   }
 
@@ -348,12 +351,13 @@ class AsyncOperation : Pinned {
   }
 
   OperationRunner& runner_;
-  const std::shared_ptr<Topology> topology_;
+  ConnectionPool& pool_ = runner_.pool();
+  const std::shared_ptr<Connector> connector_ = runner_.connector();
   Loop& loop_;
   Loop::Job& job_;
   const Driver drive_;
   const OperationLimits limits_;
-  RetryPolicy attempts_;
+  RetryPolicy retries_;
   const Time until_;
 
   State state_ = State::backing_off;

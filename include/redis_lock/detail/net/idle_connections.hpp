@@ -1,10 +1,12 @@
 #pragma once
 
+// The container in which a ConnectionPool keeps connections.
+
 #include <atomic>
 #include <cstddef>
+#include <limits>
 #include <memory>
 #include <mutex>
-#include <optional>
 #include <utility>
 #include <vector>
 
@@ -14,12 +16,12 @@
 namespace redis_lock::detail {
 
 /// How long a connection may be unused before it is closed.
-inline constexpr milliseconds usual_longest_idle{60'000};
+inline constexpr milliseconds default_idle_timeout{60'000};
 
-/// The idle connections of one Client. Closes those beyond `max_idle`, and those that have been
-/// idle for `longest_idle`. Never closes a reserved connection, or one with pending replies. Safe
-/// to share between threads.
-class Pool {
+/// A list of idle connections, by age. Drops those beyond `max_idle`, and those that have been idle
+/// for `idle_timeout`. Never drops a reserved connection, or one with pending replies. Safe to share
+/// between threads.
+class IdleConnections {
  public:
   /// A pooled connection, and the time since which it has been idle.
   struct Idle {
@@ -27,12 +29,11 @@ class Pool {
     Time since{};
   };
 
-  /// Creates an empty pool that keeps up to `max_idle` connections, each for up to `longest_idle`.
-  explicit Pool(std::size_t max_idle, milliseconds longest_idle = usual_longest_idle)
-      : max_idle_(max_idle), longest_idle_(longest_idle) {}
+  explicit IdleConnections(std::size_t max_idle = std::numeric_limits<std::size_t>::max(),
+                           milliseconds idle_timeout = default_idle_timeout)
+      : max_idle_(max_idle), idle_timeout_(idle_timeout) {}
 
-  /// Returns how long a connection may stay unused before the pool closes it.
-  [[nodiscard]] milliseconds longest_idle() const noexcept { return longest_idle_; }
+  [[nodiscard]] milliseconds idle_timeout() const noexcept { return idle_timeout_; }
 
   /// Takes the most recently used connection for which `fits(const Connection&)` is true. If there
   /// is none, the result holds no connection.
@@ -80,20 +81,17 @@ class Pool {
     std::vector<Idle> superfluous;
     const std::lock_guard guard{mutex_};
     take_superfluous(Time::clock::now(), superfluous);
-    is_planned_ = !idle_.empty();
-    return idle_.empty() ? never : idle_.front().since + longest_idle_;
+    is_scheduled_ = !idle_.empty();
+    return idle_.empty() ? never : idle_.front().since + idle_timeout_;
   }
-  /// Returns the time for which the caller must schedule close_superfluous(), which is
-  /// longest_idle() from now, and records that the call is scheduled. Returns nothing if a call is
-  /// already scheduled.
-  [[nodiscard]] std::optional<Time> take_plan() {
-    if (is_planned_.load(std::memory_order_relaxed) || is_planned_.exchange(true))
-      return std::nullopt;
-    return after(Time::clock::now(), longest_idle_);
+  /// Returns true if no call of close_superfluous() is scheduled. The caller must then schedule one
+  /// for idle_timeout() from now.
+  [[nodiscard]] bool claim_scheduling() noexcept {
+    return !is_scheduled_.load(std::memory_order_relaxed) && !is_scheduled_.exchange(true);
   }
 
  private:
-  /// Moves from the pool to `superfluous` the connections that have been idle for longest_idle_,
+  /// Moves from the pool to `superfluous` the connections that have been idle for idle_timeout_,
   /// and the oldest ones beyond max_idle_. Closes none. Connections with pending replies stay.
   /// Reserved connections stay too, and do not count towards max_idle_. The caller must hold
   /// mutex_.
@@ -103,7 +101,7 @@ class Pool {
       for (const auto& idle : idle_) most += idle.connection->is_reserved() ? 1U : 0U;
     }
     for (auto idle = idle_.begin(); idle != idle_.end();) {
-      if (idle_.size() <= most && now - idle->since < longest_idle_) return;
+      if (idle_.size() <= most && now - idle->since < idle_timeout_) return;
       const bool closes =
           !idle->connection->has_pending_replies() && !idle->connection->is_reserved();
       if (closes) superfluous.push_back(std::move(*idle));
@@ -112,10 +110,10 @@ class Pool {
   }
 
   const std::size_t max_idle_;
-  const milliseconds longest_idle_;
-  std::mutex mutex_;                     // guards idle_
-  std::vector<Idle> idle_;               // sorted by `since`, the oldest first
-  std::atomic<bool> is_planned_{false};  // true while close_superfluous() is scheduled
+  const milliseconds idle_timeout_;
+  std::mutex mutex_;                       // guards idle_
+  std::vector<Idle> idle_;                 // sorted by `since`, the oldest first
+  std::atomic<bool> is_scheduled_{false};  // true while close_superfluous() is scheduled
 };
 
 }  // namespace redis_lock::detail

@@ -6,7 +6,6 @@
 #include <cstddef>
 #include <functional>
 #include <memory>
-#include <mutex>
 #include <optional>
 #include <string>
 #include <utility>
@@ -17,6 +16,7 @@
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
+#include <redis_lock/detail/net/connect_state.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/handshake.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
@@ -32,6 +32,8 @@
 
 namespace redis_lock::detail {
 
+class Connector;
+
 /// A connection that is being opened, as a state machine that blocks only in wait().
 ///
 /// Both blocking callers and the I/O loop open connections, and the loop must not block. So the
@@ -40,20 +42,20 @@ namespace redis_lock::detail {
 ///
 ///   step           what happens                        timeout
 ///   -------------  ----------------------------------  --------------------------------------
-///   finding        discovery servers name the master   Topology::max_connect_time()
+///   finding        discovery servers name the master   max_connect_time()
 ///   resolving      a thread resolves the host name     connect_timeout, shared with the next
 ///   connecting     sockets connect to all addresses    the rest of connect_timeout
-///   loading_auth   a thread loads certificates and     Topology::auth_load_timeout()
+///   loading_auth   a thread loads certificates and     auth_load_timeout()
 ///                  credentials
 ///   TLS handshake  the handshake, then a PING to see   connect_timeout, then command_timeout
 ///                  that our certificate is accepted
 ///   setup          AUTH, SELECT, CLIENT SETNAME, and   command_timeout for each round trip
 ///                  the commands of an IdentityCheck
 ///
-/// A caller's deadline can be shorter than these steps. The Topology then keeps the unfinished
+/// A caller's deadline can be shorter than these steps. The Connector then keeps the unfinished
 /// connection for the next caller, so that callers with short deadlines still connect eventually.
 ///
-/// Only one thread may use it at a time. Drive it with Topology::advance() or Topology::finish().
+/// Only one thread may use it at a time. Drive it with Connector::advance() or Connector::finish().
 class PendingConnection : Pinned {
  public:
   /// What the connection is for.
@@ -69,33 +71,24 @@ class PendingConnection : Pinned {
     discovery
   };
 
-  /// Prepares to open a connection, and does nothing until Topology::advance(). `topology` must
-  /// outlive this object. `server` is the address to connect to, except for Purpose::master, which
+  /// Prepares to open a connection, and does nothing until Connector::advance(). `topology` and
+  /// `shared` must outlive this object. `server` is the address to connect to, except for Purpose::master, which
   /// discovers it. Another thread calls `wake` when a background step has finished. `wake` may be
   /// null if the caller uses wait().
-  PendingConnection(Topology& topology, Purpose purpose, Address server = {},
-                    std::function<void()> wake = nullptr)
+  PendingConnection(Topology& topology, ConnectState& shared, Purpose purpose, Address server,
+                    std::function<void()> wake)
       : topology_(topology),
+        shared_(shared),
         purpose_(purpose),
         server_(std::move(server)),
         wake_(std::move(wake)) {}
 
-  /// Stores what the caller that now wants this connection needs, in place of any earlier caller's
-  /// values. `slot` selects the master, and `deadline` is when the caller stops waiting. Another
-  /// thread calls `wake`, which may be null, when a background step has finished. Does no I/O.
-  void serve(Slot slot, Time deadline, std::function<void()> wake) {
-    slot_ = slot;  // an earlier caller may have wanted another slot of the same server
-    deadline_ = deadline;
-    wake_ = std::move(wake);
-    notified_by_ = nullptr;
-  }
-
-  /// Returns the sockets to wait for before Topology::advance(). They change with each step.
+  /// Returns the sockets to wait for before Connector::advance(). They change with each step.
   [[nodiscard]] const std::vector<pollfd>& polled() const noexcept { return pause_.sockets; }
-  /// Returns the time at which Topology::advance() must be called even if no socket is ready: the
+  /// Returns the time at which Connector::advance() must be called even if no socket is ready: the
   /// current step's next timer or timeout, or the caller's deadline if that is earlier.
   [[nodiscard]] Time due() const noexcept { return std::min(deadline_, pause_.due); }
-  /// Blocks until Topology::advance() may have something to do. `cancellation` may be null. If it
+  /// Blocks until Connector::advance() may have something to do. `cancellation` may be null. If it
   /// is requested, the caller's deadline expires immediately.
   void wait(Cancellation* cancellation) {
     auto polled = pause_.sockets;
@@ -115,7 +108,7 @@ class PendingConnection : Pinned {
   }
 
  private:
-  friend Topology;
+  friend Connector;
   enum class State : unsigned char {
     finding,
     resolving,
@@ -133,6 +126,16 @@ class PendingConnection : Pinned {
   /// How often wait() checks the cancellation when it cannot poll a descriptor for it.
   static constexpr milliseconds poll_interval{20};
 
+  /// Stores what the caller that now wants this connection needs, in place of any earlier caller's
+  /// values. `slot` selects the master, and `deadline` is when the caller stops waiting. Another
+  /// thread calls `wake`, which may be null, when a background step has finished. Does no I/O.
+  void assign_to_caller(Slot slot, Time deadline, std::function<void()> wake) {
+    slot_ = slot;  // an earlier caller may have wanted another slot of the same server
+    deadline_ = deadline;
+    wake_ = std::move(wake);
+    notified_by_ = nullptr;
+  }
+
   /// Runs as many steps as is possible without blocking. Returns the connection once it is usable,
   /// and null until then. Throws Failure.
   [[nodiscard]] std::unique_ptr<Connection> advance() {
@@ -148,7 +151,7 @@ class PendingConnection : Pinned {
       throw with_context(failure);
     }
     if (connection_ && !connection_->has_pending_replies())
-      return take();  // the connection setup is complete
+      return std::move(connection_);  // the connection setup is complete
     pause_ = make_pause();
     auto* const task = pause_.task;
     if (task && wake_ && std::exchange(notified_by_, task) != task) task->notify(wake_);
@@ -174,7 +177,7 @@ class PendingConnection : Pinned {
   /// authentication, if the endpoint has a credentials callback.
   [[nodiscard]] bool may_pass(const Failure& failure) const {
     const bool is_about_tls = state_ == State::loading_auth || state_ == State::tls_handshake;
-    return (is_about_tls && topology_.was_open_) ||
+    return (is_about_tls && shared_.has_connected) ||
            (endpoint_.credentials && failure.code() == errc::authentication_failed);
   }
 
@@ -193,7 +196,7 @@ class PendingConnection : Pinned {
   /// Throws Failure if discovery fails or times out.
   [[nodiscard]] bool find_server() {
     if (!search_) {
-      auth_load_ = topology_.prepare(topology_.endpoint(), false);  // in parallel with discovery
+      auth_load_ = shared_.server_auth.begin(topology_.endpoint());  // in parallel with discovery
       search_ = topology_.find(slot_);
     }
     if (search_ && !search_->has_ended()) {
@@ -210,22 +213,39 @@ class PendingConnection : Pinned {
     return true;
   }
 
+  /// Returns the endpoint that points directly at server_. Sentinels have their own credentials.
+  [[nodiscard]] Endpoint server_endpoint() const {
+    auto endpoint = topology_.endpoint();
+    if (server_ == Address{}) return endpoint;
+    endpoint.host = server_.host;
+    endpoint.port = server_.port;
+    endpoint.cluster.clear();
+    const auto sentinel = std::exchange(endpoint.sentinel, std::nullopt);
+    if (purpose_ != Purpose::discovery) return endpoint;
+    endpoint.command_timeout *= 2;  // for two replies
+    if (sentinel) {
+      endpoint.username = sentinel->username;
+      endpoint.password = sentinel->password;
+      endpoint.credentials = nullptr;
+      endpoint.database = 0;
+      endpoint.client_name.clear();
+    }
+    return endpoint;
+  }
+
   /// Derives the server's endpoint, and starts to resolve its host name and to load credentials.
   void begin() {
     state_ = State::resolving;
-    if (purpose_ == Purpose::discovery) {
-      endpoint_ = topology_.discovery_endpoint(server_);
-    } else {
-      endpoint_ = topology_.at(server_);
-      if (purpose_ != Purpose::pinged_server)
-        identity_check_ = topology_.identity_check_for(server_);
-    }
-    const bool is_sentinel = purpose_ == Purpose::discovery && !topology_.is_cluster();
-    if (!auth_load_) auth_load_ = topology_.prepare(endpoint_, is_sentinel);
+    const bool is_discovery = purpose_ == Purpose::discovery;
+    const bool is_sentinel = is_discovery && !topology_.is_cluster();
+    endpoint_ = server_endpoint();
+    if (!is_discovery) identity_check_ = topology_.identity_check_for(server_);
+    if (!auth_load_)
+      auth_load_ = (is_sentinel ? shared_.sentinel_auth : shared_.server_auth).begin(endpoint_);
     if (endpoint_.tls) require_tls();
     due_ = after(Time::clock::now(), endpoint_.connect_timeout);
     if (endpoint_.unix_socket.empty()) {
-      look_up_ = topology_.resolver_.begin(endpoint_.host, due_);
+      look_up_ = shared_.resolver.begin(endpoint_.host, due_);
     } else {
       look_up_.known = address_of_path(endpoint_.unix_socket);
     }
@@ -248,7 +268,7 @@ class PendingConnection : Pinned {
     record_round_trip();
     context_ = context_of(socket, connecting_->sockets, endpoint_);
     connecting_.reset();
-    due_ = after(Time::clock::now(), topology_.auth_load_timeout());
+    due_ = after(Time::clock::now(), auth_load_timeout(topology_.endpoint()));
     state_ = State::loading_auth;
   }
 
@@ -278,7 +298,7 @@ class PendingConnection : Pinned {
     state_ = State::setup;
     auto commands = setup_commands(endpoint_);
     setup_count_ = commands.size();
-    pings_ = purpose_ == Purpose::pinged_server || topology_.must_answer_ping() ||
+    pings_ = purpose_ == Purpose::pinged_server || shared_.must_answer_ping ||
              endpoint_.credentials;  // the callback may have returned no credentials
     if (pings_) commands.add({"PING"});
     if (!identity_check_.question().empty()) commands.add_again(identity_check_.question(), 0);
@@ -328,41 +348,23 @@ class PendingConnection : Pinned {
     replies_.erase(replies_.begin(), end);
   }
   /// Checks the reply to PING if one was sent, and removes it from replies_. Throws Failure unless
-  /// the reply is a status, or an error that refuses only PING. After a valid reply, tells the
-  /// Topology that new connections no longer need a PING.
+  /// the reply is a status, or an error that refuses only PING. After a valid reply, records
+  /// that new connections no longer need a PING.
   void accept_ping() {
     if (!std::exchange(pings_, false)) return;
     const auto& reply = replies_.front();
     if (!refuses_only_ping(reply)) expect(reply, reply.kind == Reply::Kind::status, "PING");
-    topology_.must_answer_ping(false);
+    shared_.must_answer_ping = false;
     replies_.erase(replies_.begin());
   }
 
-  /// Hands the open connection over to the caller. Unless the connection is for discovery, first
-  /// binds the connection to its server, and records the round-trip time in the Topology. A master
-  /// is also marked as no longer suspect. Throws a transient Failure if Sentinel has meanwhile
-  /// named another master.
-  [[nodiscard]] std::unique_ptr<Connection> take() {
-    if (purpose_ == Purpose::discovery) return std::move(connection_);
-    topology_.was_open_ = true;
-    const bool is_ask_target = purpose_ == Purpose::ask_target;
-    const bool may_redirect = topology_.is_cluster() && !is_ask_target;
-    const auto round_trips = topology_.round_trips_of(server_);
-    round_trips->add(round_trip_);
-    connection_->bind_to(
-        server_, round_trips, may_redirect ? &topology_ : nullptr,
-        purpose_ == Purpose::master ? topology_.trust(server_, connection_->socket()) : nullptr);
-    if (is_ask_target) connection_->mark_as_ask_target();
-    if (!is_ask_target) topology_.count_new();
-    return std::move(connection_);
-  }
-
   Topology& topology_;
+  ConnectState& shared_;
   const Purpose purpose_;
   const Time since_ = Time::clock::now();
   State state_ = State::finding;
   /// When the current step times out.
-  Time due_ = after(since_, topology_.max_connect_time());
+  Time due_ = after(since_, max_connect_time(topology_.endpoint()));
   /// When the latest connect or request began.
   Time asked_at_{};
   /// The longest round trip so far, including the TCP connect.
@@ -397,112 +399,5 @@ class PendingConnection : Pinned {
   /// The latest task with which wake_ was registered, so that it is not registered twice.
   const BackgroundTask* notified_by_ = nullptr;
 };
-
-/// Returns a PendingConnection to the master of `slot`, without blocking. It is an unfinished one
-/// that an earlier caller has left, or else a new one. Extends `deadline` if a working server could
-/// not meet it.
-inline std::shared_ptr<PendingConnection> Topology::begin_connect(Slot slot, Time deadline,
-                                                                  std::function<void()> wake) {
-  if (deadline != never) {
-    const auto reply_timeout =
-        round_trips_of(presumed_server_of(slot))->reply_timeout(endpoint_.command_timeout);
-    deadline = std::max(deadline, after(Time::clock::now(), reply_timeout));
-  }
-  auto pending_connection = take_unfinished(slot);
-  if (!pending_connection)
-    pending_connection = new_shared<PendingConnection>(*this, PendingConnection::Purpose::master);
-  pending_connection->serve(slot, deadline, std::move(wake));
-  return pending_connection;
-}
-
-/// Continues to open a connection, without blocking. Returns the connection once it is usable, and
-/// null until then. Throws Failure if opening fails, or if the deadline passes: the unfinished
-/// connection is then kept for the next caller.
-inline std::unique_ptr<Connection> Topology::advance(
-    std::shared_ptr<PendingConnection>& pending_connection) {
-  auto connection = pending_connection->is_left_over_ ? resume_unfinished(pending_connection)
-                                                      : pending_connection->advance();
-  if (connection || Time::clock::now() < pending_connection->deadline_) return connection;
-  pending_connection->is_left_over_ = true;
-  const std::lock_guard guard{mutex_};
-  if (late_.size() < std::max<std::size_t>(endpoint_.max_idle, 1))
-    late_.push_back(std::move(pending_connection));
-  throw Failure{errc::timed_out, "there is no connection yet", Failure::Kind::transient};
-}
-
-/// Advances a connection that an earlier caller has left unfinished. Returns the connection once it
-/// is usable, and null until then. Replaces `pending_connection` with a new one if it has failed,
-/// is closed, or leads to the wrong server.
-inline std::unique_ptr<Connection> Topology::resume_unfinished(
-    std::shared_ptr<PendingConnection>& pending_connection) {
-  const auto slot = pending_connection->slot_;
-  try {
-    auto connection = pending_connection->advance();
-    if (!connection) return nullptr;
-    const bool is_right_server = !can_fail_over() || connection->server() == server_of(slot);
-    if (is_right_server && !connection->stale()) return connection;
-  } catch (const Failure&) {
-  }
-  auto fresh = new_shared<PendingConnection>(*this, PendingConnection::Purpose::master);
-  fresh->serve(slot, pending_connection->deadline_, std::move(pending_connection->wake_));
-  pending_connection = std::move(fresh);
-  return pending_connection->advance();
-}
-
-/// Blocks until the pending connection is open, and returns it. Throws Failure if opening fails,
-/// the deadline passes, or `cancellation` is requested.
-inline std::unique_ptr<Connection> Topology::finish(
-    std::shared_ptr<PendingConnection> pending_connection, Cancellation* cancellation) {
-  for (;;) {
-    if (auto connection = advance(pending_connection)) return connection;
-    pending_connection->wait(cancellation);
-  }
-}
-
-/// Takes an unfinished connection to the server of `slot` that an earlier caller has left, or
-/// returns null if there is none. Also closes those that are older than usual_longest_idle.
-inline std::shared_ptr<PendingConnection> Topology::take_unfinished(Slot slot) {
-  const auto server = presumed_server_of(slot);
-  std::shared_ptr<PendingConnection> found;
-  std::vector<std::shared_ptr<PendingConnection>> old;  // closed after the mutex is released
-  const std::lock_guard guard{mutex_};
-  for (auto& late : std::exchange(late_, {})) {
-    const bool is_old = Time::clock::now() - late->since_ > usual_longest_idle;
-    const bool fits = late->slot_ == slot || (server != Address{} && late->server_ == server);
-    (is_old ? old.emplace_back() : !found && fits ? found : late_.emplace_back()) = std::move(late);
-  }
-  return found;
-}
-
-/// Connects to the discovery server `source`, and returns the masters that it reports. Blocks.
-/// Throws a Failure that names the server.
-inline MasterReport Topology::report_of(const Address& source) try {
-  const auto connection =
-      finish(new_shared<PendingConnection>(*this, PendingConnection::Purpose::discovery, source));
-  return report_in(connection->exchange(discovery_commands()), source);
-} catch (const Failure& failure) {
-  throw with_server_name(role_of_discovery_server(), source, failure);
-}
-
-/// Sends the commands of `resend` to their ASK target, and puts its replies in their positions in
-/// `replies`. Blocks. If the target fails, throws Failure, unless `independent` is true: then the
-/// redirected replies are marked as lost.
-inline void Topology::repeat(const Resend& resend, Replies& replies, milliseconds wait,
-                             bool independent) try {
-  auto ask_connection = take_ask_connection(resend.server());
-  if (!ask_connection)
-    ask_connection = finish(new_shared<PendingConnection>(
-        *this, PendingConnection::Purpose::ask_target, resend.server()));
-  try {
-    auto again = ask_connection->exchange(resend.commands(), resend.longest_wait(wait));
-    resend.replace(replies, again);
-  } catch (const Failure& failure) {
-    throw ask_target_failed(resend.server(), failure);
-  }
-  keep_ask_connection(std::move(ask_connection));
-} catch (const Failure&) {
-  if (!independent) throw;
-  resend.lose(replies);
-}
 
 }  // namespace redis_lock::detail

@@ -18,20 +18,9 @@
 
 namespace redis_lock::detail {
 
-/// The reserved connections of one Client, at most one for each server.
-///
-/// Each wait occupies a connection, so waits can use up the descriptors of the process or the
-/// server's maxclients. The locks that the Client holds must still be renewed and released. So
-/// while the Client holds or waits for any lock, one connection to each server in use serves only
-/// renewals, probes, queued releases, and holders that find no other idle connection.
-///
-/// A waiter that is blocked in BLPOP relies on probes, which are periodic checks of its lock on the
-/// reserved connection. A probe is of use only if it reaches the same server as the BLPOP. A new
-/// connection to the same address might reach a different server. So if a reserved connection is
-/// lost, the long waits on that server start again.
-///
-/// This class owns no connection: an idle reserved connection is in the pool of OperationRunner,
-/// which hands it out. Safe to share between threads.
+/// A ConnectionPool's record of which connection to each server is reserved, and of the long waits
+/// that depend on it. ConnectionPool has the rules. This class owns no connection. Safe to share
+/// between threads.
 class Reservations : Pinned {
   struct EndHold {
     void operator()(Reservations* reservations) const noexcept { --reservations->users_; }
@@ -69,7 +58,7 @@ class Reservations : Pinned {
     return find(server) != nullptr;
   }
   /// Records that the reserved `connection` is in use, and should be idle again by `due`.
-  void lend(const Connection& connection, Time due) noexcept {
+  void mark_in_use(const Connection& connection, Time due) noexcept {
     const std::lock_guard guard{mutex_};
     if (auto* const reserved = find(connection.server())) reserved->due = due;
   }
@@ -119,7 +108,7 @@ class Reservations : Pinned {
   }
   /// Forgets a `connection` that has failed. If it was reserved, shuts down the connections of the
   /// long waits on its server. Each wait then reconnects, as after any broken connection.
-  void lose(Connection& connection) noexcept {
+  void forget_and_restart_waits(Connection& connection) noexcept {
     if (connection.is_reserved()) {
       const std::lock_guard guard{mutex_};
       for (auto* const wait : waits_) {

@@ -47,8 +47,18 @@ class Counters : Pinned {
   /// Counts a failed attempt to renew a lease.
   void renewal_failed() noexcept { count(&Stats::renewals_failed); }
 
-  /// Counts a new connection that replaces one that has failed.
-  void reconnected() noexcept { count(&Stats::reconnects); }
+  /// Records that a connection has failed, so that the next new one counts as a reconnect.
+  void connection_failed() noexcept {
+    const std::lock_guard guard{mutex_};
+    ++unreplaced_connections_;
+  }
+  /// Counts a reconnect if a connection that has failed is not replaced yet.
+  void connection_opened() noexcept {
+    const std::lock_guard guard{mutex_};
+    if (unreplaced_connections_ == 0) return;
+    --unreplaced_connections_;
+    ++stats_.reconnects;
+  }
   /// Counts the end of a lease, and adds `held` to the total and the longest hold time. `how` is
   /// released, lost or abandoned, and selects the counter.
   void ended(Event::Kind how, nanoseconds held) noexcept {
@@ -77,8 +87,9 @@ class Counters : Pinned {
     most = std::max(most, time);
   }
 
-  mutable std::mutex mutex_;
-  Stats stats_;  // guarded by mutex_
+  mutable std::mutex mutex_;  // guards all below
+  Stats stats_;
+  std::uint64_t unreplaced_connections_ = 0;
 };
 
 /// The last 16 round-trip times of one server, including those of connecting. They show how long a

@@ -1,13 +1,12 @@
 #pragma once
 
-// The servers of one endpoint: finds the master of each key, and connects to it.
+// The servers of one endpoint, and which of them is the master of each key.
 
 #include <algorithm>
 #include <atomic>
 #include <cstddef>
 #include <exception>
 #include <functional>
-#include <limits>
 #include <list>
 #include <memory>
 #include <mutex>
@@ -17,18 +16,14 @@
 #include <utility>
 #include <vector>
 
-#include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
+#include <redis_lock/detail/net/connect_state.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/handshake.hpp>
-#include <redis_lock/detail/net/hiredis.hpp>
-#include <redis_lock/detail/net/idle_connections.hpp>
 #include <redis_lock/detail/net/socket_connector.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/discovery.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
@@ -38,9 +33,21 @@
 
 namespace redis_lock::detail {
 
-class PendingConnection;
+/// The interface through which a Topology reaches its discovery servers. Its implementation owns the
+/// Topology.
+class DiscoveryTransport {
+ public:
+  /// Connects to the discovery server `source`, sends `commands`, and returns their replies. Blocks.
+  /// Throws Failure.
+  [[nodiscard]] virtual Replies query(const Address& source, const Commands& commands) = 0;
+  /// Returns a pointer that keeps this object and its Topology alive.
+  [[nodiscard]] virtual std::shared_ptr<void> keep_alive() = 0;
 
-/// Knows which server is the master of each slot, and opens connections to it. Each Client has one.
+ protected:
+  ~DiscoveryTransport() = default;
+};
+
+/// Knows which server is the master of each slot. Each Connector has one.
 ///
 /// An endpoint is a single server, a master that Sentinel manages, or a cluster. In the last two
 /// cases the master can change at any time. So the Topology caches a slot map, and refreshes it
@@ -53,25 +60,22 @@ class PendingConnection;
 /// lock that it grants then is unknown to the new master. So when the master changes, the Topology
 /// shuts down the sockets of all connections to the old one.
 ///
-/// The Topology never retries an operation: see RetryPolicy. It represents the server of a
-/// single-server endpoint by an empty Address. The members that need a PendingConnection are
-/// defined in pending_connection.hpp.
+/// The Topology opens no connection, and never retries an operation. It represents the server of a
+/// single-server endpoint by an empty Address.
 ///
 /// Threads. Safe to share between threads. Discovery servers are queried on detached threads, which
-/// share ownership of the Topology, so it must be owned by a std::shared_ptr.
-class Topology final : public std::enable_shared_from_this<Topology>, public Redirector {
+/// keep the Topology alive through its DiscoveryTransport.
+class Topology : Pinned {
  public:
-  /// Creates the topology of `endpoint`, with an empty slot map. Does no I/O. Reconnects are
-  /// counted in `counters`.
-  Topology(Endpoint endpoint, std::shared_ptr<Counters> counters)
-      : endpoint_(std::move(endpoint)), counters_(std::move(counters)), votes_(endpoint_.cluster) {}
+  /// Creates the topology of `endpoint`, with an empty slot map. Does no I/O.
+  Topology(Endpoint endpoint, DiscoveryTransport& transport)
+      : endpoint_(std::move(endpoint)), transport_(transport), votes_(endpoint_.cluster) {}
 
   /// Returns whether the endpoint is a Redis Cluster.
   [[nodiscard]] bool is_cluster() const noexcept { return !endpoint_.cluster.empty(); }
   /// Returns whether another server can replace one that fails: true with Sentinel or a cluster.
   [[nodiscard]] bool can_fail_over() const noexcept { return is_cluster() || endpoint_.sentinel; }
 
-  /// Returns the endpoint that was passed to the constructor.
   [[nodiscard]] const Endpoint& endpoint() const noexcept { return endpoint_; }
 
   /// Sets the function that is called when Sentinel reports a different master, or when a MOVED
@@ -100,14 +104,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     return masters_.map.owner(slot);
   }
 
-  /// Sets whether new connections must begin with a PING. It is set when the endpoint's only server
-  /// has timed out. A server that answers the PING is alive, and may only be postponing writes, as
-  /// it does during a shutdown.
-  void must_answer_ping(bool must) noexcept { must_answer_ping_ = must; }
-  /// Returns whether new connections must begin with a PING. That is so from the time at which the
-  /// endpoint's only server times out, until a new connection gets a reply to its PING.
-  [[nodiscard]] bool must_answer_ping() const noexcept { return must_answer_ping_; }
-
   /// Marks `server` as suspect, so that the next operation first checks whether it is still the
   /// master. Does nothing if the endpoint has only one server.
   void suspect(const Address& server) {
@@ -129,13 +125,13 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     }
     suspects_.erase(std::remove(suspects_.begin(), suspects_.end(), server), suspects_.end());
     out_of_reach_.clear();
-    works_ = true;
+    works_ = has_reached_a_master_ = true;
     if (!endpoint_.sentinel) return nullptr;
     const auto position = open_.insert(open_.end(), {server, socket});
     guard.unlock();
-    return {nullptr, [self = shared_from_this(), position](std::nullptr_t) {
-              const std::lock_guard its_guard{self->mutex_};
-              self->open_.erase(position);
+    return {nullptr, [this, alive = transport_.keep_alive(), position](std::nullptr_t) {
+              const std::lock_guard its_guard{mutex_};
+              open_.erase(position);
             }};
   }
   /// Records that connecting to `server` has failed or used up its full timeout, or that the wrong
@@ -161,7 +157,7 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   /// returns a map in which an empty Address owns all slots, without I/O.
   [[nodiscard]] SlotMap fetch_slot_map() {
     if (!can_fail_over()) return SlotMap{Address{}};
-    const auto deadline = after(Time::clock::now(), max_connect_time());
+    const auto deadline = after(Time::clock::now(), max_connect_time(endpoint_));
     std::unique_lock guard{mutex_};
     const auto earlier = question_;  // a query that is already running may return an old map
     guard.unlock();
@@ -239,7 +235,7 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
       // If the name has worked before, the sentinel is probably just being reconfigured.
       throw Failure{errc::server_error,
                     "it knows no master of the name \"" + endpoint_.sentinel->master_name + '"',
-                    was_open_ ? Failure::Kind::transient : Failure::Kind::final};
+                    has_reached_a_master_ ? Failure::Kind::transient : Failure::Kind::final};
     }
     expect(master, master.kind == Reply::Kind::array, command);
     const auto epoch = field_of(replies[1], "config-epoch");  // empty if the ACL denies it
@@ -277,32 +273,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     return id.empty() ? IdentityCheck{} : IdentityCheck::to_member(server, std::move(id));
   }
 
-  /// Returns the longest time that opening a connection may take. It allows for connecting, the TLS
-  /// handshake if there is one, the connection setup and two requests. If a failover is possible,
-  /// that time counts twice: for a discovery server, and for the master.
-  [[nodiscard]] milliseconds max_connect_time() const {
-    return (can_fail_over() ? 2 : 1) *
-           ((endpoint_.tls ? 2 : 1) * auth_load_timeout() + 3 * endpoint_.command_timeout);
-  }
-  /// Returns how long loading certificates and credentials may take. Endpoint::credentials gets up
-  /// to `retry_for`, because it may fetch a token from a slow service.
-  [[nodiscard]] milliseconds auth_load_timeout() const {
-    return endpoint_.credentials ? std::max(endpoint_.connect_timeout, endpoint_.retry_for)
-                                 : endpoint_.connect_timeout;
-  }
-
-  /// Returns a copy of the endpoint that points directly at `server`. If `server` is empty, the
-  /// copy is unchanged.
-  [[nodiscard]] Endpoint at(const Address& server) const {
-    auto endpoint = endpoint_;
-    if (server == Address{}) return endpoint;
-    endpoint.host = server.host;
-    endpoint.port = server.port;
-    endpoint.sentinel.reset();
-    endpoint.cluster.clear();
-    return endpoint;
-  }
-
   /// Returns `failure` with `role` and the address of `server` added to its text. An empty `server`
   /// stands for the endpoint's only server.
   [[nodiscard]] Failure with_server_name(const char* role, const Address& server,
@@ -319,40 +289,12 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     return with_server_name(role_of_server(), connection.server(), failure);
   }
 
-  /// Counts a connection that was closed because it failed. The next new connection then counts as
-  /// a reconnect in the statistics.
-  void count_broken() noexcept { ++broken_; }
-
-  /// Returns a PendingConnection to the master of `slot`, to be passed to advance() or finish().
-  /// Does not block.
-  ///
-  /// Opening may take until `deadline`, but always gets the time that a working server would need
-  /// to reply. Another thread calls `wake` when a background step has finished and advance() can
-  /// continue. Pass null for `wake` if you use finish().
-  [[nodiscard]] std::shared_ptr<PendingConnection> begin_connect(
-      Slot slot, Time deadline, std::function<void()> wake = nullptr);
-  /// Continues to open a connection, without blocking. Returns the connection once it is usable,
-  /// and null until then. Throws Failure if opening fails or the deadline passes. After a missed
-  /// deadline, the unfinished connection is kept for the next caller.
-  [[nodiscard]] std::unique_ptr<Connection> advance(
-      std::shared_ptr<PendingConnection>& pending_connection);
-  /// Blocks until the pending connection is open, and returns it. Throws Failure if opening fails
-  /// or the deadline passes. A requested `cancellation` has the effect of the deadline.
-  /// `cancellation` may be null.
-  [[nodiscard]] std::unique_ptr<Connection> finish(
-      std::shared_ptr<PendingConnection> pending_connection, Cancellation* cancellation = nullptr);
-  /// Opens a connection to the master of `slot`, and returns it. Blocks. Throws Failure.
-  [[nodiscard]] std::unique_ptr<Connection> connect(Slot slot, Time deadline,
-                                                    Cancellation* cancellation = nullptr) {
-    return finish(begin_connect(slot, deadline), cancellation);
-  }
-
   /// Handles the MOVED and ASK errors among the `replies` of the server `asked` to `commands`.
   /// Returns the commands to resend to an ASK target, or nothing if there are none. A MOVED reply
   /// updates the slot map, and becomes a TRYAGAIN error, so that the operation is retried on the
   /// slot's new owner.
   [[nodiscard]] std::optional<Resend> redirected(const Address& asked, const Commands& commands,
-                                                 Replies& replies) override {
+                                                 Replies& replies) {
     std::optional<Resend> resend;
     for (std::size_t i = 0; i < replies.size(); ++i) {
       auto& reply = replies[i];
@@ -381,27 +323,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
     return resend;
   }
 
-  /// Sends the commands of `resend` to their ASK target, and puts its replies in their positions in
-  /// `replies`. Blocks. `wait` is how long the original server was asked to block. If the target
-  /// fails, throws Failure, unless `independent` is true: then the redirected replies are marked as
-  /// lost.
-  void repeat(const Resend& resend, Replies& replies, milliseconds wait, bool independent) override;
-  /// Takes an idle connection to the ASK target `server`. Returns null if there is no open one.
-  [[nodiscard]] std::unique_ptr<Connection> take_ask_connection(const Address& server) {
-    auto idle =
-        ask_connections_.take([&](const Connection& one) { return one.server() == server; });
-    return idle.connection && !idle.connection->stale() ? std::move(idle.connection) : nullptr;
-  }
-  /// Pools a connection to an ASK target if it is usable, and otherwise closes it. While a slot
-  /// migrates, most commands of a waiter are redirected. `connection` may be null.
-  void keep_ask_connection(std::unique_ptr<Connection> connection) {
-    if (!connection || !connection->usable()) return;
-    connection->end_operation();
-    ask_connections_.keep({std::move(connection), Time::clock::now()});
-  }
-  /// Closes the connections to ASK targets that have been idle for too long. Returns the time at
-  /// which to call it again, or `never` if none remains.
-  [[nodiscard]] Time close_ask_connections() { return ask_connections_.close_superfluous(); }
   /// Marks the ASK target `server` as suspect, and returns `failure` with the server's name added.
   [[nodiscard]] Failure ask_target_failed(const Address& server, const Failure& failure) {
     suspect(server);
@@ -409,8 +330,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   }
 
  private:
-  friend PendingConnection;
-
   /// Returns the word by which error messages refer to a server that stores locks: "master" with
   /// Sentinel, and "server" otherwise.
   [[nodiscard]] const char* role_of_server() const noexcept {
@@ -453,7 +372,7 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   /// returns false.
   [[nodiscard]] bool start_asking(const Address& source) {
     try {
-      const auto work = [self = shared_from_this(), source] { self->ask_from(source); };
+      const auto work = [this, alive = transport_.keep_alive(), source] { ask_from(source); };
       BackgroundTask::start(new_shared<BackgroundTask>(), work, endpoint_.tls.has_value());
       return true;
     } catch (const std::exception&) {
@@ -533,71 +452,12 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
                     is_final ? Failure::Kind::final : Failure::Kind::transient);
   }
 
-  /// Returns the endpoint with which to query a discovery server. Sentinels have their own
-  /// credentials.
-  [[nodiscard]] Endpoint discovery_endpoint(const Address& source) const {
-    auto endpoint = at(source);
-    if (const auto& sentinel = endpoint_.sentinel) {
-      endpoint.username = sentinel->username;
-      endpoint.password = sentinel->password;
-      endpoint.credentials = nullptr;
-      endpoint.database = 0;
-      endpoint.client_name.clear();
-    }
-    endpoint.command_timeout *= 2;  // for two replies
-    return endpoint;
-  }
-  /// Connects to a discovery server, and returns the masters that it reports. Blocks. Throws
-  /// Failure.
-  [[nodiscard]] MasterReport report_of(const Address& source);
-
-  /// Takes an unfinished connection for `slot` that an earlier caller left at its deadline. Returns
-  /// null if there is none. Also closes the unfinished connections that are too old.
-  [[nodiscard]] std::shared_ptr<PendingConnection> take_unfinished(Slot slot);
-  /// Advances an unfinished connection that an earlier caller has left. Returns the connection once
-  /// it is usable, and null until then. If the connection fails or is unusable, starts a new one in
-  /// its place. The old timeouts began with the earlier caller, so the failure is no evidence about
-  /// the server.
-  [[nodiscard]] std::unique_ptr<Connection> resume_unfinished(
-      std::shared_ptr<PendingConnection>& pending_connection);
-  /// Returns the round-trip record of `server`, and creates it on first use.
-  [[nodiscard]] std::shared_ptr<RoundTrips> round_trips_of(const Address& server) {
-    const std::lock_guard guard{mutex_};
-    for (const auto& [address, round_trips] : round_trips_) {
-      if (address == server) return round_trips;
-    }
-    return round_trips_.emplace_back(server, new_shared<RoundTrips>()).second;
-  }
-
-  /// Returns the task that loads the certificates and credentials of `endpoint`, or null if it
-  /// needs none. Starts a task unless one is running. Sentinels have a separate task, which
-  /// `to_sentinels` selects. Blocks only if no thread can be started.
-  [[nodiscard]] std::shared_ptr<AuthLoadTask> prepare(const Endpoint& endpoint, bool to_sentinels) {
-    if (!AuthMaterial::is_needed(endpoint)) return nullptr;
-    std::unique_lock guard{mutex_};
-    auto& latest = to_sentinels ? sentinel_auth_load_ : auth_load_;
-    if (latest && !latest->has_ended()) return latest;
-    auto fresh = latest = new_shared<AuthLoadTask>();
-    const auto work = [endpoint, fresh = fresh.get()] {
-      fresh->prepared = AuthMaterial::of(endpoint);
-    };
-    try {
-      BackgroundTask::start(fresh, work, endpoint_.tls.has_value());
-    } catch (const Failure&) {  // no thread could be started
-      guard.unlock();
-      fresh->run(work);
-    }
-    return fresh;
-  }
-
-  /// Called for each new connection. If a connection that count_broken() has counted is not yet
-  /// replaced, marks it as replaced, and counts a reconnect in the statistics. Otherwise does
-  /// nothing.
-  void count_new() noexcept {
-    auto broken = broken_.load();
-    while (broken > 0 && !broken_.compare_exchange_weak(broken, broken - 1)) {
-    }
-    if (broken > 0) counters_->reconnected();
+  /// Returns the masters that the discovery server `source` reports. Blocks. Throws a Failure that
+  /// names the server.
+  [[nodiscard]] MasterReport report_of(const Address& source) try {
+    return report_in(transport_.query(source, discovery_commands()), source);
+  } catch (const Failure& failure) {
+    throw with_server_name(role_of_discovery_server(), source, failure);
   }
 
   /// Returns whether `server` has been marked by suspect(), and no connection to it has been passed
@@ -605,19 +465,13 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   [[nodiscard]] bool is_suspect(const Address& server) const { return is_among(server, suspects_); }
 
   const Endpoint endpoint_;
-  const std::shared_ptr<Counters> counters_;
+  DiscoveryTransport& transport_;
   /// The function from set_on_change(), or null.
   std::function<void()> on_change_;
-  Resolver resolver_;
-  /// The idle connections to ASK targets.
-  Pool ask_connections_{std::numeric_limits<std::size_t>::max()};
-  /// The number of failed connections that no new connection has replaced yet.
-  std::atomic<unsigned> broken_{0};
-  /// True once a connection has been opened for anything other than discovery.
-  std::atomic<bool> was_open_{false};
+  /// True once trust() has accepted a connection.
+  std::atomic<bool> has_reached_a_master_{false};
   /// True if a MOVED reply has arrived since the last take_move().
   std::atomic<bool> has_moved_{false};
-  std::atomic<bool> must_answer_ping_{false};
   mutable std::mutex mutex_;  // guards all below
   /// The cached slot map. With Sentinel, the one master owns all slots.
   MasterReport masters_;
@@ -637,13 +491,6 @@ class Topology final : public std::enable_shared_from_this<Topology>, public Red
   std::shared_ptr<BackgroundTask> question_;
   /// Why the running query has had no usable reply so far. Empty if no server has failed.
   std::optional<Failure> reason_;
-
-  /// Unfinished connections whose callers reached their deadlines, kept for later callers.
-  std::vector<std::shared_ptr<PendingConnection>> late_;
-  /// The latest load tasks, for the servers that store locks and for the sentinels. Each is null
-  /// until first needed.
-  std::shared_ptr<AuthLoadTask> auth_load_, sentinel_auth_load_;
-  std::vector<std::pair<Address, std::shared_ptr<RoundTrips>>> round_trips_;
 };
 
 }  // namespace redis_lock::detail

@@ -18,6 +18,7 @@
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/pending_connection.hpp>
 #include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
@@ -41,8 +42,8 @@ class DiscoveryListener final : public Loop::Job {
  public:
   /// Creates a listener that is not connected yet. `index` selects the sentinel or cluster node:
   /// see Topology::discovery_server_at().
-  DiscoveryListener(std::shared_ptr<Topology> topology, Loop& loop, std::size_t index)
-      : topology_(std::move(topology)), loop_(loop), index_(index) {}
+  DiscoveryListener(std::shared_ptr<Connector> connector, Loop& loop, std::size_t index)
+      : connector_(std::move(connector)), loop_(loop), index_(index) {}
 
   /// Reads what has arrived, and connects and queries the server if a query is due. After a
   /// failure, closes the connection and backs off.
@@ -51,7 +52,7 @@ class DiscoveryListener final : public Loop::Job {
     const auto now = Time::clock::now();
     try {
       if (connection_) receive(now);
-      if (!is_asked_ && topology_->take_move()) due_ = std::min(due_, asked_at_ + shortest_pause);
+      if (!is_asked_ && topology_.take_move()) due_ = std::min(due_, asked_at_ + shortest_pause);
       if (!is_asked_ && now >= due_) {
         if (!connection_ && !connect())
           return loop_.wait_for(*this, pending_connection_->polled(), pending_connection_->due());
@@ -80,11 +81,11 @@ class DiscoveryListener final : public Loop::Job {
   /// Starts or continues to open the connection, without blocking. Returns whether it is open.
   [[nodiscard]] bool connect() {
     if (!pending_connection_) {
-      server_ = topology_->discovery_server_at(index_);
-      pending_connection_ = new_shared<PendingConnection>(
-          *topology_, PendingConnection::Purpose::discovery, server_, loop_.waker_for(*this));
+      server_ = topology_.discovery_server_at(index_);
+      pending_connection_ =
+          connector_->begin_to(Connector::Purpose::discovery, server_, loop_.waker_for(*this));
     }
-    if (!(connection_ = topology_->advance(pending_connection_))) return false;
+    if (!(connection_ = connector_->advance(pending_connection_))) return false;
     pending_connection_.reset();
     return true;
   }
@@ -92,7 +93,7 @@ class DiscoveryListener final : public Loop::Job {
   /// Sends the discovery commands, followed by SUBSCRIBE if the server is a sentinel. Does not
   /// block. The replies must arrive within the command timeout, counted from `now`.
   void ask(Time now) {
-    auto questions = topology_->discovery_commands();
+    auto questions = topology_.discovery_commands();
     const auto& [switched, promoted, monitored] = sentinel_channels;
     // The server confirms each channel separately. The first confirmation counts as the reply, and
     // the others are read as messages that announce nothing.
@@ -111,7 +112,7 @@ class DiscoveryListener final : public Loop::Job {
     if (!is_asked_) {
       connection_->receive();
     } else if (connection_->advance_exchange(first_, replies_)) {
-      topology_->on_report(server_, topology_->report_in(replies_, server_));
+      topology_.on_report(server_, topology_.report_in(replies_, server_));
       is_asked_ = false;
       pauses_ = {milliseconds{100}, longest_pause};
       const bool is_subscribed = !is_cluster_ && !replies_.back().is_error();
@@ -120,17 +121,18 @@ class DiscoveryListener final : public Loop::Job {
       if (now < due_) return;
       throw no_reply();
     }
-    const auto& sentinel = topology_->endpoint().sentinel;
+    const auto& sentinel = topology_.endpoint().sentinel;
     while (const auto* const message = connection_->next_message()) {
       if (!sentinel) throw Failure{errc::protocol_error, "the server said more than it was asked"};
       const auto master = announced_master(*message, sentinel->master_name);
       if (!master) continue;
-      is_failover(*message) ? topology_->announced(server_, *master) : topology_->ask_again();
+      is_failover(*message) ? topology_.announced(server_, *master) : topology_.ask_again();
     }
   }
 
-  const std::shared_ptr<Topology> topology_;
-  const bool is_cluster_ = topology_->is_cluster();
+  const std::shared_ptr<Connector> connector_;
+  Topology& topology_ = connector_->topology();
+  const bool is_cluster_ = topology_.is_cluster();
   Loop& loop_;
   std::size_t index_;
   Address server_;
@@ -154,19 +156,19 @@ class TopologyWatcher final : public Loop::Job {
  public:
   /// Creates a watcher that has no listeners until its first advance(). `renew` is called when the
   /// sentinels report a new master, which may lack some of the locks that the Client holds.
-  TopologyWatcher(std::shared_ptr<Topology> topology, Loop& loop, std::function<void()> renew)
-      : topology_(std::move(topology)), loop_(loop), renew_(std::move(renew)) {}
+  TopologyWatcher(std::shared_ptr<Connector> connector, Loop& loop, std::function<void()> renew)
+      : connector_(std::move(connector)), loop_(loop), renew_(std::move(renew)) {}
 
   /// Starts the listeners that do not exist yet. Then calls `renew` if the endpoint uses Sentinel,
   /// or schedules the listener of a cluster.
   void advance() noexcept override try {
-    const auto& sentinel = topology_->endpoint().sentinel;
+    const auto& sentinel = topology_.endpoint().sentinel;
     const auto& all = listeners_.all();
     // Start at a random node, so that the clients of a cluster spread over its nodes.
     const auto any = mix(static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count()));
     while (all.size() < (sentinel ? sentinel->addresses.size() : 1)) {
       const auto index = sentinel ? all.size() : static_cast<std::uint16_t>(any);
-      listeners_.begin(std::make_shared<DiscoveryListener>(topology_, loop_, index));
+      listeners_.begin(new_shared<DiscoveryListener>(connector_, loop_, index));
     }
     sentinel ? renew_() : loop_.schedule(*all.front());
   } catch (const std::exception&) {  // out of memory: try again shortly
@@ -177,7 +179,8 @@ class TopologyWatcher final : public Loop::Job {
   void stop() noexcept { listeners_.stop(); }
 
  private:
-  const std::shared_ptr<Topology> topology_;
+  const std::shared_ptr<Connector> connector_;
+  Topology& topology_ = connector_->topology();
   Loop& loop_;
   const std::function<void()> renew_;
   JobSet<DiscoveryListener> listeners_{loop_};

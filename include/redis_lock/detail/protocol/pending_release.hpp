@@ -36,18 +36,9 @@ struct ReleaseTarget {
   Time kept_until = Time::min();
 };
 
-/// A release that Redis has not confirmed yet: an entry in the Client's outbox.
+/// A release that Redis has not confirmed yet: an entry in the Client's ReleaseOutbox.
 ///
-/// An id may hold a lock although no caller uses it: an attempt was abandoned before its reply
-/// came, or an unlock got no reply. Without a release, the lock would be blocked until its lease
-/// expires. The release is first pipelined on the connection of the attempt, where it cannot
-/// overtake that attempt. If that connection does not reply, the release moves to the ReleaseQueue.
-/// It is then resent on other connections until Redis confirms it, or until it is no longer needed.
-///
-/// On another connection, the release can overtake the attempt, and find nothing to release just
-/// before the attempt is granted. So if the first reply on another connection says that the id
-/// holds nothing, the PendingRelease stays in the queue. Its commands are sent once more, which
-/// gives a delayed attempt another round trip to arrive.
+/// It knows its commands, and what each reply means. ReleaseOutbox decides when and where it is sent.
 ///
 /// An entry made by wake_only() releases nothing, and only wakes a waiter. No entry can free
 /// another holder's lock, because every release names its id.
@@ -83,6 +74,7 @@ class PendingRelease : Pinned {
     return release;
   }
 
+  [[nodiscard]] const ReleaseTarget& release_target() const noexcept { return *target_; }
   /// Returns the lock's key, which selects the server in a cluster.
   [[nodiscard]] const std::string& key() const noexcept { return target_->keys->lock; }
 
@@ -178,6 +170,21 @@ class PendingRelease : Pinned {
     }
   }
 
+  /// Sends the release over `link`, and returns its result. Throws Failure; the caller may then call
+  /// this function again, with another connection. If an earlier call may have released the lock,
+  /// the result is `ok` whatever Redis replies.
+  template <class Link>
+  [[nodiscard]] ScriptResult run(Link& link, Commands& commands) {
+    const bool in_doubt = std::exchange(has_unanswered_run_, true);
+    try {
+      const auto result = script_result_of(send(link, commands), "the release script");
+      return in_doubt ? ScriptResult::ok : result;
+    } catch (const Failure& failure) {
+      if (failure.code() == errc::server_error) has_unanswered_run_ = in_doubt;  // it was refused
+      throw;
+    }
+  }
+
   /// Handles the result of the release, and returns what to do next. Calls on_result() or failed()
   /// if the release is finished.
   ///
@@ -250,6 +257,8 @@ class PendingRelease : Pinned {
   /// The remaining min_hold in milliseconds, as of the latest script_call(). Empty if there is
   /// none.
   std::string kept_for_;
+  /// True once a call of run() has ended without a reply.
+  bool has_unanswered_run_ = false;
   /// True once a resent release has found that the id holds nothing.
   bool was_absent_ = false;
   /// The form that is sent next, or that was sent last.
@@ -306,9 +315,10 @@ class ReleaseList {
 /// another one. Each has its own time for the next attempt. Safe to share between threads.
 class ReleaseQueue {
  public:
-  /// Sets the function that schedules the sending. It is called whenever releases are added, with
-  /// no mutex held, and must not throw. Set it before the first release is added.
-  void set_plan(std::function<void()> plan) { plan_ = std::move(plan); }
+  /// `on_added` is called whenever releases are added, with no mutex held. It may be null, and must
+  /// not throw.
+  explicit ReleaseQueue(std::function<void()> on_added = nullptr)
+      : on_added_(std::move(on_added)) {}
 
   /// Returns whether no release is queued, due or not. Takes no mutex.
   [[nodiscard]] bool is_empty() const noexcept { return is_empty_; }
@@ -322,15 +332,14 @@ class ReleaseQueue {
     }
     put_back(std::move(all));
   }
-  /// Adds releases without changing the times of their next attempts. Then, unless the queue is
-  /// empty, calls the function from set_plan() to schedule the sending.
+  /// Adds releases without changing the times of their next attempts.
   void put_back(ReleaseList all) noexcept {
     {
       const std::lock_guard guard{mutex_};
       waiting_.add(std::move(all));
       is_empty_ = waiting_.first() == nullptr;
     }
-    if (plan_ && !is_empty_) plan_();
+    if (on_added_ && !is_empty_) on_added_();
   }
 
   /// Removes and returns up to `most` releases that are due and that `fits(const PendingRelease&)`
@@ -390,7 +399,7 @@ class ReleaseQueue {
   /// attempt only when it resumes, so the lease may begin that much later.
   static constexpr std::chrono::minutes longest_freeze{10};
 
-  std::function<void()> plan_;
+  const std::function<void()> on_added_;
   std::mutex mutex_;  // guards waiting_
   ReleaseList waiting_;
   std::atomic<bool> is_empty_{true};

@@ -21,10 +21,12 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/connection_pool.hpp>
+#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/pending_connection.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/net/release_outbox.hpp>
 #include <redis_lock/detail/protocol/pending_release.hpp>
 #include <redis_lock/detail/quorum/node_health.hpp>
 #include <redis_lock/endpoint.hpp>
@@ -93,12 +95,11 @@ class Node : Pinned {
   };
 
   /// Creates the node for the server of one Client. Does not connect.
-  Node(OperationRunner& runner, std::shared_ptr<Topology> topology, std::shared_ptr<Loop> loop,
-       Endpoint endpoint)
-      : runner_(runner),
-        topology_(std::move(topology)),
-        loop_(std::move(loop)),
-        endpoint_(std::move(endpoint)) {}
+  Node(OperationRunner& runner, ReleaseOutbox& outbox, std::shared_ptr<Loop> loop)
+      : pool_(runner.pool()),
+        outbox_(outbox),
+        connector_(runner.connector()),
+        loop_(std::move(loop)) {}
 
   /// Aborts the running attempts to connect, and waits for any step of theirs that is in progress.
   ~Node() {
@@ -117,7 +118,7 @@ class Node : Pinned {
     if (auto late = has_late_ ? take_late() : nullptr) return late;
     if (auto opened = replaces ? take_opened() : nullptr) return opened;
     while (!is_silent_) {
-      auto idle = runner_.lend({});
+      auto idle = pool_.take(0, ConnectionPool::Choice::unreserved);
       if (!idle) break;
       if (!is_overdue(*idle)) {
         idle->set_observer(health_);
@@ -171,8 +172,8 @@ class Node : Pinned {
       const std::lock_guard guard{mutex_};
       opened.swap(opened_);
     }
-    for (auto& each : opened) runner_.return_to_pool(std::move(each));
-    runner_.return_to_pool(take_late());
+    for (auto& each : opened) pool_.give_back(std::move(each));
+    pool_.give_back(take_late());
   }
 
   /// Returns a connection to the pool, possibly with pending replies. `is_late` is true if the
@@ -180,7 +181,7 @@ class Node : Pinned {
   /// for command_timeout, because the caller's own timeout may be much shorter.
   void return_to_pool(std::unique_ptr<Connection> connection, bool is_late) noexcept {
     if (is_late && is_silent_for_long(*connection)) return keep_late(std::move(connection));
-    runner_.return_to_pool(std::move(connection));
+    pool_.give_back(std::move(connection));
   }
 
   /// Marks the server as unresponsive, and keeps `connection`, whose reply is overdue, out of use.
@@ -192,7 +193,7 @@ class Node : Pinned {
   /// no caller uses this node again, those releases would otherwise never be resent.
   void keep_late(std::unique_ptr<Connection> connection) noexcept {
     const bool is_half_closed = connection->is_half_closed();
-    if (!is_half_closed) runner_.queue_unanswered(connection->take_unanswered());
+    if (!is_half_closed) outbox_.send_later(connection->take_unanswered());
     std::vector<std::unique_ptr<Connection>> spares;  // these may be dead too
     {
       const std::lock_guard guard{mutex_};
@@ -206,8 +207,7 @@ class Node : Pinned {
         has_late_ = true;
       }
     }
-    is_half_closed ? runner_.return_to_pool(std::move(connection))
-                   : runner_.close(std::move(connection));
+    is_half_closed ? pool_.give_back(std::move(connection)) : discard(std::move(connection));
   }
 
   /// Closes a connection that has failed, and records `failure`. If the connection has failed
@@ -216,7 +216,7 @@ class Node : Pinned {
   void give_up(std::unique_ptr<Connection> connection, const Failure& failure) noexcept {
     health_->failed(RequestKind::connect, failure);
     const bool was_good = connection->has_served_an_operation();
-    runner_.close(std::move(connection));
+    discard(std::move(connection));
     const std::lock_guard guard{mutex_};
     if (was_good) {
       backoff_ = {};
@@ -235,7 +235,7 @@ class Node : Pinned {
 
   /// Hands `release` to the I/O loop, which resends it until the server confirms it or it is no
   /// longer needed.
-  void deliver(ReleasePtr release) { runner_.queue_release(std::move(release)); }
+  void deliver(ReleasePtr release) { outbox_.send_later(std::move(release)); }
 
   /// Returns the address and the connection settings of this node's server.
   [[nodiscard]] const Endpoint& endpoint() const noexcept { return endpoint_; }
@@ -244,6 +244,12 @@ class Node : Pinned {
   [[nodiscard]] NodeHealth& health() const noexcept { return *health_; }
 
  private:
+  /// Returns `connection`, which may be null, to the pool as one that has failed.
+  void discard(std::unique_ptr<Connection> connection) noexcept {
+    if (connection) connection->retire();
+    pool_.give_back(std::move(connection));
+  }
+
   /// Takes a new connection that no caller has used yet. Returns null if there is none.
   [[nodiscard]] std::unique_ptr<Connection> take_opened() {
     const std::lock_guard guard{mutex_};
@@ -301,10 +307,10 @@ class Node : Pinned {
       }
     }
     try {
-      if (late->has_pending_replies()) runner_.close_siblings(*late, late->silent_since(), true);
+      if (late->has_pending_replies()) pool_.report_failure(*late, no_reply());
     } catch (const std::exception&) {  // out of memory: each of them times out by itself
     }
-    runner_.close(std::move(late));
+    discard(std::move(late));
     return nullptr;
   }
 
@@ -321,12 +327,11 @@ class Node : Pinned {
       loop.forget_sockets_of(*this);
       std::unique_ptr<Connection> opened;
       try {
-        auto& topology = *node_.topology_;
+        auto& connector = *node_.connector_;
         if (!pending_connection_)
           pending_connection_ =
-              new_shared<PendingConnection>(topology, PendingConnection::Purpose::pinged_server,
-                                            Address{}, loop.waker_for(*this));
-        opened = topology.advance(pending_connection_);
+              connector.begin_to(Connector::Purpose::pinged_server, {}, loop.waker_for(*this));
+        opened = connector.advance(pending_connection_);
         if (!opened)
           return loop.wait_for(*this, pending_connection_->polled(), pending_connection_->due());
         node_.health_->round_trips.add(Time::clock::now() - begun_);
@@ -349,7 +354,7 @@ class Node : Pinned {
   /// Does not wait. Requires mutex_. Throws Failure if the I/O loop cannot be started.
   void begin() {
     loop_->start();
-    const auto attempt = std::make_shared<ConnectJob>(*this);
+    const auto attempt = new_shared<ConnectJob>(*this);
     attempts_.reserve(attempts_.size() + 1);
     loop_->add(attempt);
     attempts_.push_back(attempt);
@@ -393,10 +398,11 @@ class Node : Pinned {
     for (const auto& arrival : waiting) arrival->notify();
   }
 
-  OperationRunner& runner_;
-  const std::shared_ptr<Topology> topology_;
+  ConnectionPool& pool_;
+  ReleaseOutbox& outbox_;
+  const std::shared_ptr<Connector> connector_;
   const std::shared_ptr<Loop> loop_;
-  const Endpoint endpoint_;
+  const Endpoint& endpoint_ = connector_->topology().endpoint();
   const std::shared_ptr<NodeHealth> health_ = std::make_shared<NodeHealth>();
   /// Whether the server is unresponsive, so that no idle connection is handed out. Written with
   /// mutex_ held.

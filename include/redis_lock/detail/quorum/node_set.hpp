@@ -32,7 +32,7 @@ class NodeSet;
 struct QuorumClientState final : ClientState::QuorumHook {
   /// Creates the Node for the server of `client`. Does not connect.
   explicit QuorumClientState(ClientState& client)
-      : node(client.runner(), client.topology(), client.loop(), client.endpoint()) {}
+      : node(client.runner(), *client.outbox(), client.loop()) {}
   /// Returns the state of `client` in the current process, and creates it on first use.
   [[nodiscard]] static QuorumClientState& of(ClientState& client) {
     return static_cast<QuorumClientState&>(
@@ -106,7 +106,7 @@ class NodeSet : Pinned {
   /// Schedules the background work that an operation leaves: sending pending releases, reading
   /// pending replies, and maintaining idle connections.
   void end(QuorumChannels& channels) const noexcept {
-    for (const auto& client : clients_) client->deliver_soon();
+    for (const auto& client : clients_) client->maintain_later();
     bool needs_maintenance = false;
     for (auto& channel : channels)
       needs_maintenance = std::exchange(channel.needs_maintenance, false) || needs_maintenance;
@@ -115,7 +115,7 @@ class NodeSet : Pinned {
     } catch (const std::exception&) {  // no thread: the connections' next user does the work
     }
     process_->maintenance->run_by(
-        after(Time::clock::now(), needs_maintenance ? until_maintained : usual_longest_idle));
+        after(Time::clock::now(), needs_maintenance ? until_maintained : default_idle_timeout));
   }
 
   /// Returns the address of each node and its current failure, if any, in the order of the Clients.

@@ -37,7 +37,8 @@ class RecentReleases : Pinned {
     const auto now = Time::clock::now();
     {
       const std::lock_guard guard{mutex_};
-      while (!entries_.empty() && (entries_.size() >= most || entries_.front().at < now - window))
+      while (!entries_.empty() &&
+             (entries_.size() >= max_entries || entries_.front().at < now - window))
         entries_.pop_front();
       entries_.push_back({target, now, needed_until});
       if (failovers == failovers_) return;
@@ -78,7 +79,7 @@ class RecentReleases : Pinned {
   /// promotion after about 1 s, and the others up to 2 s later.
   static constexpr milliseconds window{5000};
   /// The most releases that are recorded. Each takes about 200 bytes.
-  static constexpr std::size_t most = 100'000;
+  static constexpr std::size_t max_entries = 100'000;
 
   /// Queues a new release for the id of `entry`. Its result is not reported.
   void repeat(const Entry& entry) {

@@ -1,0 +1,40 @@
+#pragma once
+
+#include <optional>
+
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/protocol/commands.hpp>
+
+namespace redis_lock::detail {
+
+/// Base class of the drivers that send many independent commands in one write, such as renewals,
+/// probes and pending releases. A driver supplies the commands of an operation and handles their
+/// replies, while its caller does the I/O: see Step.
+class BatchDriver : Pinned {
+ public:
+  /// A batch uses the reserved connection. If a cluster redirects some of its commands to a node
+  /// that fails, only the replies to those commands are lost.
+  static constexpr bool is_batch = true;
+
+  /// Returns the commands to send for the current `exchange` step.
+  [[nodiscard]] const Commands& commands() const noexcept { return commands_; }
+  /// Starts an attempt: builds the commands for a connection on which this driver has not sent any
+  /// yet, and returns the first step.
+  [[nodiscard]] virtual Step begin(Connection& connection) = 0;
+  /// Handles the replies to commands(), and returns the next step. Throws Failure to fail the
+  /// attempt.
+  [[nodiscard]] virtual Step on_replies(Connection& connection, const Replies& replies) = 0;
+  /// Returns the step `done`. Exists only for the driver interface: a batch never pauses.
+  [[nodiscard]] static Step on_pause_end(Connection&) { return {Step::Action::done}; }
+  /// Rethrows the Failure of the connection, so it must be called from the catch block.
+  [[noreturn]] static std::optional<Time> failed(Connection&) { throw; }
+
+ protected:
+  ~BatchDriver() = default;
+
+  Commands commands_;
+};
+
+}  // namespace redis_lock::detail

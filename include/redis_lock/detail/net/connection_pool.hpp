@@ -1,0 +1,408 @@
+#pragma once
+
+// The owner of the open connections of one Client, with all rules for keeping and closing them.
+
+#include <algorithm>
+#include <atomic>
+#include <exception>
+#include <functional>
+#include <limits>
+#include <memory>
+#include <utility>
+
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/idle_connections.hpp>
+#include <redis_lock/detail/net/reservations.hpp>
+#include <redis_lock/detail/net/statistics.hpp>
+#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/pending_release.hpp>
+#include <redis_lock/detail/protocol/slot_map.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
+#include <redis_lock/error.hpp>
+
+namespace redis_lock::detail {
+
+/// Owns the connections of one Client while no operation uses them, and decides when a connection is
+/// closed. A caller take()s a connection or opens one, calls report_failure() if its attempt fails,
+/// and finally calls give_back().
+///
+/// The reserved connection. Each wait occupies a connection, so waits can use up the descriptors of
+/// the process, or the limit of the server or of a load balancer. Held locks must still be renewed
+/// and released. So while the Client holds or waits for any lock, one connection to each server
+/// serves only renewals, probes, queued releases, and holders that find no other idle connection.
+///
+/// A connection is closed in these cases:
+///
+///   - An attempt on it has failed, and a retry may help: see report_failure(). The reserved
+///     connection may be impossible to replace, and so is spared if the failure does not concern it.
+///   - A failure on a sibling, another connection to the same server, probably concerns it too.
+///   - It comes back unusable, for example with replies pending that its next user could not skip.
+///   - While it is idle, the server closes it, or a reply is missing for command_timeout.
+///   - It is not reserved, and has been idle for a minute, or more than `max_idle` are idle.
+///
+/// Two rules govern these cases:
+///
+///   1. A connection is judged by its own evidence, or by that of a sibling that has worked. A new
+///      connection that stays silent says nothing about the open ones, because a balancer at its
+///      limit behaves like that. A timeout that a caller's deadline has brought forward, or a
+///      refusal that concerns one key, says nothing about the reserved connection.
+///   2. Probes vouch only for waits on the same server. A blocked waiter relies on the probes of the
+///      reserved connection, and a new connection to the same address may reach another server. So
+///      if the reserved connection is closed, the long waits on its server start again.
+///
+/// Closing loses no release: those that are unconfirmed go to Hooks::resend.
+///
+/// Threads. Safe to share between threads. Only drain_all() blocks.
+class ConnectionPool final : public ConnectionOwner, private Pinned {
+ public:
+  /// The work that the pool leaves to the I/O loop. The functions must not block or throw.
+  struct Hooks {
+    /// Takes over releases that were refused, or whose connection has failed.
+    std::function<void(ReleaseList)> resend = [](ReleaseList) {};
+    /// Opens a connection to the server of the slot, because a wait needs a reserved one.
+    std::function<void(Slot)> open_reserved = [](Slot) {};
+    /// Makes maintain() run no later than the given time.
+    std::function<void(Time)> maintain_by = [](Time) {};
+  };
+
+  /// Which idle connection take() may return.
+  enum class Choice : unsigned char {
+    unreserved,  // for a caller that may wait
+    drained,     // an unreserved one, after reading the pending replies that have arrived on it
+    any,         // for a holder: the reserved connection, if no other is idle
+    reserved     // for renewals, probes and queued releases
+  };
+
+  /// Creates an empty pool. `topology` and `counters` must outlive it.
+  ConnectionPool(const Topology& topology, Counters& counters, Hooks hooks,
+                 milliseconds idle_timeout = default_idle_timeout)
+      : topology_(topology),
+        counters_(counters),
+        hooks_(std::move(hooks)),
+        idle_(topology.endpoint().max_idle, idle_timeout) {}
+
+  /// Takes the most recently used idle connection to the server of `slot`. Returns null if there is
+  /// none.
+  [[nodiscard]] std::unique_ptr<Connection> take(Slot slot, Choice choice) {
+    auto connection =
+        choice == Choice::reserved ? nullptr : take_unreserved(topology_.server_of(slot));
+    if (!connection && (choice == Choice::any || choice == Choice::reserved))
+      return take_reserved(topology_.presumed_server_of(slot));
+    if (!connection || choice != Choice::drained || read_arrived_replies(*connection))
+      return connection;
+    close(std::move(connection));
+    return nullptr;
+  }
+  /// Takes an idle connection that an earlier ASK redirect has opened to `server`. Returns null if
+  /// there is none. While a slot migrates, most commands of a waiter are redirected.
+  [[nodiscard]] std::unique_ptr<Connection> take_ask_target(const Address& server) {
+    auto idle = ask_targets_.take([&](const Connection& one) { return one.server() == server; });
+    return idle.connection && !idle.connection->stale() ? std::move(idle.connection) : nullptr;
+  }
+
+  /// Judges `failed`, on which an attempt has ended with `failure`, and closes the siblings that
+  /// probably have the same fault, because each would cost an operation the same failure. The
+  /// caller keeps `failed`, and may still pipeline a release on it. give_back() carries out the
+  /// verdict.
+  void report_failure(Connection& failed, const Failure& failure) {
+    if (!failure.is_transient() || failed.cancelled()) return;
+    const bool is_timeout = failure.code() == errc::timed_out;
+    const bool is_early =
+        is_timeout && (failed.is_deadline_timeout(failure) || !is_overdue(failed));
+    if (is_from_replica(failure)) close_siblings(failed, never, true);
+    // An early timeout is reason enough to close unreserved siblings, which are only a cache.
+    // Otherwise, after a silent change of server, each short call would fail on one of them.
+    if (is_timeout && failed.has_pending_replies() && failed.has_replied())
+      close_siblings(failed, failed.silent_since(), !is_early || !reservations_.are_needed());
+
+    // The server never accepted this connection, so no wait has depended on it.
+    if (is_connection_limit(failure)) reservations_.forget(failed);
+    const bool is_blameless =
+        is_timeout ? is_early : failed.usable() && !needs_other_server(failure);
+    if (failed.is_reserved() ? !is_blameless : failed.usable()) failed.retire();
+  }
+
+  /// Keeps `connection` if it is sound, and otherwise closes it. A half-closed connection is kept
+  /// until the server closes it. `connection` may be null.
+  void give_back(std::unique_ptr<Connection> connection) noexcept try {
+    if (!connection) return;
+    resend(connection->take_refused());
+    const auto now = Time::clock::now();
+    const bool is_closing = connection->is_half_closed() && connection->is_in_sync();
+    if (!is_closing && !is_sound(*connection)) return close(std::move(connection));
+    if (!connection->is_reserved()) reservations_.forget(*connection);  // its wait is over
+    connection->end_operation();
+    const bool needs_draining = is_closing || connection->has_pending_releases();
+    const bool frees_reserved = connection->is_reserved() && connection->usable();
+    auto& list = is_closing ? closing_ : connection->is_ask_target() ? ask_targets_ : idle_;
+    list.keep({std::move(connection), now});
+    if (frees_reserved) reservations_.wake_queued();
+    if (needs_draining) hooks_.maintain_by(now + drain_interval);
+    if (idle_.claim_scheduling()) hooks_.maintain_by(after(now, idle_.idle_timeout()));
+  } catch (const std::exception&) {  // out of memory: the connection is closed
+  }
+
+  /// Counts one more held lock, until the result is destroyed. Reserves no connection itself.
+  [[nodiscard]] Reservations::Hold hold() noexcept { return reservations_.hold(); }
+  /// Makes `connection`, which the caller has taken or opened, the reserved one if the Client needs
+  /// one and has none to that server. Returns whether it did. A caller that may wait must then give
+  /// the connection back, and find another.
+  bool reserve_if_needed(Connection& connection) {
+    connection.set_owner(*this);
+    if (!reservations_.reserve(connection)) return false;
+    mark_in_use(connection);
+    return true;
+  }
+  /// Arranges that `wake` is called once when a reserved connection becomes idle or is closed.
+  /// Returns the time at which the one for `slot` should be idle again. Returns Time::min(), and
+  /// arranges nothing, if that server has no reserved connection.
+  [[nodiscard]] Time queue_for_reserved(Slot slot, std::function<void()> wake) {
+    return reservations_.queue(topology_.presumed_server_of(slot), std::move(wake));
+  }
+
+  /// Reads the pending replies that have arrived on idle connections, and closes those that are
+  /// broken, have overdue replies, or have been idle for too long. Returns the time at which to call
+  /// it again.
+  [[nodiscard]] Time maintain() {
+    const auto now = Time::clock::now();
+    const bool awaits_on_idle = drain_without_blocking(idle_, now);
+    const bool awaits_on_closing = drain_without_blocking(closing_, now);
+    review_reservations(now);
+    const auto next_close = std::min(idle_.close_superfluous(), ask_targets_.close_superfluous());
+    return awaits_on_idle || awaits_on_closing ? now + drain_interval : next_close;
+  }
+  /// Blocks while it reads the pending replies on all connections, when the Client shuts down. The
+  /// reply to a release that a caller awaits gets command_timeout. Other replies get `time` at most.
+  void drain_all(milliseconds time) {
+    const auto now = Time::clock::now();
+    for (auto* const list : {&idle_, &closing_}) {
+      for (auto& [connection, since] : list->take_all([](const Idle&) { return true; })) {
+        const auto most =
+            connection->has_pending_reports() ? command_timeout_ : std::min(time, command_timeout_);
+        try {
+          if (connection->is_reserved() ? connection->has_pending_releases()
+                                        : connection->has_pending_replies())
+            connection->drain_by(after(now, most));
+        } catch (const std::exception&) {
+          connection->retire();
+        }
+        give_back(std::move(connection));
+      }
+    }
+  }
+
+ private:
+  using Idle = IdleConnections::Idle;
+
+  /// How long a connection with pending replies must be idle before maintain() reads them.
+  static constexpr milliseconds drain_after{50};
+  /// The interval at which maintain() runs while replies are pending.
+  static constexpr milliseconds drain_interval{100};
+  /// For how long after its latest request a connection is assumed to be open. A check would cost a
+  /// system call.
+  static constexpr milliseconds trusted_for{1000};
+
+  // Judging and closing.
+
+  /// Returns whether `connection` may stay in the pool. The reserved connection may do so although
+  /// the replies to an attempt that timed out early are still pending. It is not handed out until
+  /// they have arrived, and is closed if they become overdue.
+  [[nodiscard]] static bool is_sound(const Connection& connection) noexcept {
+    return connection.usable() ||
+           (connection.is_reserved() && connection.is_intact() && !connection.is_reusable());
+  }
+  /// Returns whether a reply on `connection` has been pending for the whole command_timeout.
+  [[nodiscard]] bool is_overdue(const Connection& connection) const noexcept {
+    return connection.has_pending_replies() &&
+           Time::clock::now() >= after(connection.silent_since(), command_timeout_);
+  }
+  /// Returns whether `failure` is a refusal after which a new connection may reach a better server.
+  /// With Sentinel or a cluster, an address always leads to the same server.
+  [[nodiscard]] bool needs_other_server(const Failure& failure) const {
+    return is_from_replica(failure) || (!topology_.can_fail_over() && refuses_all_keys(failure));
+  }
+
+  /// Closes a connection that has failed.
+  void close(std::unique_ptr<Connection> connection) noexcept {
+    reservations_.forget_and_restart_waits(*connection);
+    latest_failure_ = Time::clock::now();
+    auto unanswered = connection->take_unanswered();
+    if (connection->has_pending_replies()) connection->forget_unsent();
+    if (!connection->is_ask_target()) counters_.connection_failed();
+    connection.reset();
+    resend(std::move(unanswered));
+  }
+  /// Closes the idle connections to the server of `failed` that were last used at `used_by` or
+  /// earlier.
+  void close_siblings(const Connection& failed, Time used_by, bool includes_reserved) {
+    const auto is_sibling = [&](const Idle& idle) {
+      return idle.since <= used_by && idle.connection->server() == failed.server() &&
+             (includes_reserved || !idle.connection->is_reserved());
+    };
+    for (auto& idle : idle_.take_all(is_sibling)) close(std::move(idle.connection));
+  }
+  void resend(ReleaseList releases) const noexcept {
+    if (releases.first()) hooks_.resend(std::move(releases));
+  }
+
+  // Idle connections.
+
+  /// Takes the most recently used idle connection to `server` that is still open, or returns null.
+  /// Skips the reserved connection while it is needed.
+  [[nodiscard]] std::unique_ptr<Connection> take_unreserved(const Address& server) {
+    const auto fits = [&](const Connection& one) {
+      return one.server() == server && !(one.is_reserved() && reservations_.are_needed());
+    };
+    while (auto connection = idle_.take(fits).connection) {
+      reservations_.forget(*connection);
+      const auto used_at = connection->last_request_at();
+      const bool is_trusted = used_at > latest_failure_.load(std::memory_order_relaxed) &&
+                              Time::clock::now() - used_at < trusted_for;
+      const bool is_open =
+          is_trusted || !connection->stale() ||
+          (connection->has_pending_replies() && is_open_after_reading(*connection));
+      if (is_open && connection->is_reusable()) return connection;
+      close(std::move(connection));
+    }
+    return nullptr;
+  }
+
+  /// Reads the pending replies that have arrived. Returns false if the connection has failed.
+  [[nodiscard]] bool read_arrived_replies(Connection& connection) const try {
+    if (!connection.has_pending_replies()) return true;
+    connection.receive_pending();
+    resend(connection.take_refused());
+    return true;
+  } catch (const std::exception&) {  // the connection is closed, or out of memory
+    return false;
+  }
+  /// Reads the pending replies that have arrived. Returns false if the connection has failed, or if
+  /// the server closed it after the last reply.
+  [[nodiscard]] bool is_open_after_reading(Connection& connection) const {
+    return read_arrived_replies(connection) &&
+           (connection.has_pending_replies() || !connection.stale());
+  }
+
+  /// Reads what has arrived on the connections of `list`, and closes those that have failed or whose
+  /// replies are overdue. Returns whether any still awaits a reply, or its closing by the server.
+  [[nodiscard]] bool drain_without_blocking(IdleConnections& list, Time now) {
+    bool awaits_any = false;
+    const auto may_have_replies = [&](const Idle& idle) {
+      const bool is_fresh = now - idle.since <= drain_after;
+      awaits_any = awaits_any || (idle.connection->has_pending_replies() && is_fresh);
+      return idle.connection->is_half_closed() ||
+             (idle.connection->has_pending_replies() && !is_fresh);
+    };
+    for (auto& [connection, since] : list.take_all(may_have_replies)) {
+      const bool is_closing = connection->is_half_closed();
+      const bool is_open =
+          is_open_after_reading(*connection) && (is_closing || is_sound(*connection));
+      const bool awaits = is_closing || connection->has_pending_replies();
+      if (is_open && !(awaits && now - since > command_timeout_)) {
+        awaits_any = awaits_any || awaits;
+        list.keep({std::move(connection), since});
+        continue;
+      }
+      if (is_open && !is_closing) report_failure(*connection, no_reply());
+      close(std::move(connection));
+    }
+    return awaits_any;
+  }
+
+  // The reserved connection.
+
+  /// Takes the reserved connection to `server`, if it is idle and ready for a request.
+  [[nodiscard]] std::unique_ptr<Connection> take_reserved(const Address& server) {
+    auto idle = take_checked_reserved(server);
+    if (!idle.connection) return nullptr;
+    if (!idle.connection->usable()) {  // see is_sound()
+      idle_.keep(std::move(idle));
+      return nullptr;
+    }
+    mark_in_use(*idle.connection);
+    return std::move(idle.connection);
+  }
+  /// Takes the reserved connection to `server` if it is idle and still sound. It may never have been
+  /// used, so this reads whatever has arrived: a server at its maxclients limit sends an unsolicited
+  /// error, and TLS sends session tickets.
+  [[nodiscard]] Idle take_checked_reserved(const Address& server) {
+    auto idle = idle_.take(
+        [&](const Connection& one) { return one.is_reserved() && one.server() == server; });
+    if (!idle.connection) return idle;
+    auto& reserved = *idle.connection;
+    try {
+      reserved.receive_pending();
+      reserved.receive();
+      (void)reserved.next(std::numeric_limits<Connection::Number>::max());
+      resend(reserved.take_refused());
+      if (is_sound(reserved) && !is_overdue(reserved)) return idle;
+    } catch (const Failure& failure) {
+      if (is_connection_limit(failure)) reservations_.forget(reserved);
+    }
+    close(std::move(idle.connection));
+    return {};
+  }
+  /// Records that the `reserved` connection should be idle again within one reply timeout.
+  void mark_in_use(const Connection& reserved) noexcept {
+    reservations_.mark_in_use(reserved, after(Time::clock::now(), reserved.reply_timeout()));
+  }
+  /// Returns a connection that the pool itself has examined, and wakes the jobs that have queued for
+  /// a reserved connection meanwhile.
+  void put_back(Idle idle) {
+    idle_.keep(std::move(idle));
+    reservations_.wake_queued();
+  }
+
+  /// Registers a wait that outlasts the probe interval, and makes sure that its server has a
+  /// reserved connection for the probes.
+  void begin_wait(Connection& connection, milliseconds wait) override {
+    if (wait <= timing::probe_interval) return;
+    const auto& server = connection.server();
+    // Check the reserved connection before registering this wait. If the server has closed it, all
+    // registered waits start again, and this new one should not be among them.
+    auto reserved = take_checked_reserved(server);
+    reservations_.add_wait(connection);
+    if (reserved.connection) return put_back(std::move(reserved));
+    if (reservations_.has(server)) return;
+    if (auto other = take_unreserved(server)) {
+      reserve_if_needed(*other);
+      give_back(std::move(other));
+    }
+    if (!reservations_.has(server)) hooks_.open_reserved(connection.operation().slot);
+  }
+  void end_duty(Connection& connection) noexcept override { reservations_.forget(connection); }
+
+  /// Reviews the connections that have reached the idle timeout. While the Client holds a lock or
+  /// has a long wait, keeps one for each server open, as the reserved connection. Ends the
+  /// reservation of a connection that is no longer needed, or that the server has closed.
+  void review_reservations(Time now) {
+    const auto is_old = [&](const Idle& idle) { return now - idle.since >= idle_.idle_timeout(); };
+    for (auto& idle : idle_.take_all(is_old)) {
+      auto& connection = *idle.connection;
+      if (!reservations_.are_needed() || connection.stale()) {
+        reservations_.forget_and_restart_waits(connection);
+      } else if (connection.is_reserved() || reserve_if_needed(connection)) {
+        idle.since = now;
+      }
+      put_back(std::move(idle));
+    }
+  }
+
+  const Topology& topology_;
+  const milliseconds command_timeout_ = topology_.endpoint().command_timeout;
+  Counters& counters_;
+  const Hooks hooks_;
+  Reservations reservations_;  // outlives the connections
+  IdleConnections idle_;
+  IdleConnections closing_;  // half-closed connections, until the server closes them
+  IdleConnections ask_targets_;
+  /// The time at which a failed connection was last closed. Connections whose latest request is
+  /// older are checked before their next use.
+  std::atomic<Time> latest_failure_{Time::min()};
+};
+
+}  // namespace redis_lock::detail

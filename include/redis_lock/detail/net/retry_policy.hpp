@@ -1,0 +1,128 @@
+#pragma once
+
+// The limits of one operation, and the rule that decides whether it is retried.
+
+#include <algorithm>
+#include <memory>
+#include <optional>
+#include <utility>
+
+#include <redis_lock/detail/base/backoff.hpp>
+#include <redis_lock/detail/base/cancellation.hpp>
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/connector.hpp>
+#include <redis_lock/detail/net/outages.hpp>
+#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/monitored_wait.hpp>
+#include <redis_lock/detail/protocol/slot_map.hpp>
+#include <redis_lock/error.hpp>
+
+namespace redis_lock::detail {
+
+/// The parameters of one operation, which is a request with all its reconnects and retries: how
+/// long it may take, what may cancel it, and where it goes.
+struct OperationLimits {
+  /// How long to keep reconnecting after a connection has failed.
+  milliseconds retry_for;
+  /// The caller's deadline, after which the operation stops reconnecting.
+  Deadline deadline = never;
+  /// Lets another thread cancel the operation. May be null.
+  Cancellation* cancellation = nullptr;
+  /// The cluster slot of the operation's keys. It is 0 without a cluster.
+  Slot slot = 0;
+  /// If not null, receives the connection of the last attempt when the operation fails. The server
+  /// may still run the commands that were sent on that connection.
+  std::unique_ptr<Connection>* last = nullptr;
+  /// Monitors the operation's long BLPOP waits, or is null if they are not monitored.
+  MonitoredWait* monitored_wait = nullptr;
+  /// The time since which the caller has been queued after other callers that could not reach the
+  /// server, or `never` if it has not been. `retry_for` counts from that time.
+  Time outage_since = never;
+  /// True for an operation on a lock that is held. Only those may use the reserved connection.
+  bool is_for_holder = false;
+  /// True for a BatchDriver: see Connection::Operation.
+  bool has_independent_replies = false;
+};
+
+/// Decides whether and when one operation is retried, and how long each attempt may take to
+/// connect. It does no I/O and never blocks, so OperationRunner and AsyncOperation both use it.
+class RetryPolicy {
+ public:
+  /// Creates the policy for one operation, before its first attempt. `limits` and `connector` must
+  /// outlive this object.
+  RetryPolicy(const OperationLimits& limits, Connector& connector)
+      : limits_(limits), connector_(connector), retries_(limits.outage_since) {}
+
+  /// Records that an attempt starts to open a new connection, and returns the deadline for
+  /// connecting. Connector::begin_to_master() extends a deadline that is too close for a working
+  /// server to meet.
+  [[nodiscard]] Time begin_to_connect() {
+    connecting_since_ = Time::clock::now();
+    return std::min(limits_.deadline.at(), give_up_at_);
+  }
+
+  /// Records a failed attempt. `connection` is the connection that it used, or null if none could
+  /// be opened. Returns the failure with which the operation ends, or nothing if the operation
+  /// should be retried at next_attempt_at(). After a transient failure on a connection, usually also marks
+  /// the server as suspect in the Topology.
+  ///
+  /// The operation ends if the failure is final, if it is cancelled, or if its deadline or
+  /// `retry_for` has run out. It also ends if a server accepts a new connection but does not answer
+  /// a PING, unless a failover is possible or retries_silence() is true.
+  [[nodiscard]] std::optional<Failure> failed(const Failure& failure,
+                                              const Connection* connection) {
+    const auto now = Time::clock::now();
+    // A wait that the Client itself has interrupted is retried, however short retry_for is.
+    if (connection && connection->is_interrupted()) connecting_since_ = give_up_at_ = never;
+    const bool is_new = connecting_since_ != never;
+    const bool is_cancelled = limits_.cancellation && limits_.cancellation->requested();
+    const bool is_timeout = failure.code() == errc::timed_out;
+    if (connection && failure.is_transient() && !is_cancelled &&
+        !connection->is_deadline_timeout(failure)) {
+      topology_.suspect(connection->server());
+      if (is_timeout && !topology_.can_fail_over()) connector_.require_ping();
+    }
+    const auto error = connection ? topology_.with_server_name(*connection, failure) : failure;
+    retries_.failed(connection ? connection->progress() : Progress::none, now);
+    const bool is_silent = is_timeout && !connection && !topology_.can_fail_over() &&
+                           !retries_silence(limits_.retry_for);
+    if (is_new) give_up_at_ = retries_.give_up_at(limits_.retry_for);
+    // After a failure on a pooled connection, one new connection is always tried, unless the
+    // attempt timed out and the deadline has passed.
+    const bool is_over = now >= limits_.deadline.at();
+    const bool out_of_time = is_new ? is_over || now >= give_up_at_ : is_over && is_timeout;
+    if (failure.is_transient() && !is_silent && !is_cancelled && !out_of_time) {
+      // A pooled connection that was closed is no evidence about the server, so do not keep that
+      // error.
+      if (is_new || failure.code() == errc::server_error) last_failure_ = error;
+      return std::nullopt;
+    }
+    // The deadline cut off the last attempt: report the earlier, more specific error.
+    return out_of_time && (!connection || is_timeout) && last_failure_ ? last_failure_ : error;
+  }
+
+  /// Returns the time of the next attempt: now if a pooled connection failed, or after a back-off
+  /// if a new one failed. Call it once for each failed attempt.
+  [[nodiscard]] Time next_attempt_at() {
+    const auto since = std::exchange(connecting_since_, never);
+    if (since == never) return Time::clock::now();
+    return std::min(limits_.deadline.at(), after(since, retries_.next_pause()));
+  }
+
+ private:
+  const OperationLimits& limits_;
+  Connector& connector_;
+  Topology& topology_ = connector_.topology();
+  RetryTimer retries_;
+  /// When the current attempt began to connect, or `never` if it uses a pooled connection.
+  Time connecting_since_ = never;
+  /// When `retry_for` runs out. It is `never` until an attempt on a new connection has failed.
+  Time give_up_at_ = never;
+  /// The latest informative failure of an earlier attempt, if there was one.
+  std::optional<Failure> last_failure_;
+};
+
+}  // namespace redis_lock::detail

@@ -1,0 +1,201 @@
+// The rules of ConnectionPool, on socket pairs whose other ends the tests serve.
+
+#include <deque>
+
+#include <gtest/gtest.h>
+
+#include <redis_lock/detail/net/connection_pool.hpp>
+#include <redis_lock/detail/net/connector.hpp>
+
+#include "socket_pair.hpp"
+#include "support/eventually.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+using namespace redis_lock::detail;
+using namespace std::chrono_literals;
+
+class PoolRules : public ::testing::Test {
+ protected:
+  using Choice = ConnectionPool::Choice;
+  using Owned = std::unique_ptr<Connection>;
+
+  [[nodiscard]] static redis_lock::Endpoint patient_endpoint() {
+    redis_lock::Endpoint endpoint;
+    endpoint.command_timeout = 1min;
+    return endpoint;
+  }
+
+  [[nodiscard]] Owned open_silent() {
+    auto connection = std::make_unique<Connection>(over(sockets.emplace_back()), endpoint);
+    connection->set_owner(pool);
+    return connection;
+  }
+  /// Returns a connection on which the server has replied once.
+  [[nodiscard]] Owned open_working() {
+    auto connection = open_silent();
+    sockets.back().peer_sends("+PONG\r\n");
+    (void)connection->exchange(ping);
+    return connection;
+  }
+
+  /// Puts a reserved connection into the pool, and begins a long wait that depends on it.
+  void reserve_and_wait() {
+    pool.give_back(open_working());
+    waiting = open_working();
+    (void)waiting->begin_to_wait(Time::clock::now(), 1h, never);
+  }
+  [[nodiscard]] bool has_idle(Choice choice) {
+    auto connection = pool.take(0, choice);
+    const bool found = connection != nullptr;
+    pool.give_back(std::move(connection));
+    return found;
+  }
+
+  void fail(Owned connection, const Failure& failure) {
+    pool.report_failure(*connection, failure);
+    pool.give_back(std::move(connection));
+  }
+  /// Lets a request on `connection` time out, as if it had been sent `age` ago.
+  void time_out(Owned connection, Time::duration age) {
+    (void)connection->begin_exchange(ping, Time::clock::now() - age);
+    fail(std::move(connection), no_reply());
+  }
+  void refuse(Owned connection, const char* text) {
+    fail(std::move(connection), {redis_lock::errc::server_error, text, Failure::Kind::transient});
+  }
+
+  const Commands ping = Commands{}.add({"PING"});
+  const redis_lock::Endpoint endpoint = patient_endpoint();
+  const std::shared_ptr<Counters> counters = std::make_shared<Counters>();
+  const std::shared_ptr<Connector> connector = std::make_shared<Connector>(endpoint, counters);
+  std::deque<SocketPair> sockets;
+  ReleaseList resent;
+  int requests_to_open = 0;
+  ConnectionPool pool{connector->topology(),
+                      *counters,
+                      {[this](ReleaseList releases) { resent.add(std::move(releases)); },
+                       [this](Slot) { ++requests_to_open; }}};
+  Owned waiting;
+};
+
+TEST_F(PoolRules, TheReservedConnectionIsOnlyForJobsAndHolders) {
+  reserve_and_wait();
+  EXPECT_FALSE(has_idle(Choice::unreserved));
+  EXPECT_TRUE(has_idle(Choice::any));
+  EXPECT_TRUE(has_idle(Choice::reserved));
+  pool.give_back(std::move(waiting));
+  const auto first = pool.take(0, Choice::unreserved), second = pool.take(0, Choice::unreserved);
+  EXPECT_TRUE(first && second) << "nothing is reserved without a wait or a held lock";
+}
+
+TEST_F(PoolRules, AWaitAsksForAConnectionIfNoneCanBeReserved) {
+  waiting = open_working();
+  (void)waiting->begin_to_wait(Time::clock::now(), 1h, never);
+  EXPECT_EQ(requests_to_open, 1);
+}
+
+TEST_F(PoolRules, AJobThatQueuesIsWokenWhenTheReservedConnectionIsBack) {
+  reserve_and_wait();
+  auto reserved = pool.take(0, Choice::reserved);
+  bool is_woken = false;
+  EXPECT_NE(pool.queue_for_reserved(0, [&] { is_woken = true; }), Time::min());
+  pool.give_back(std::move(reserved));
+  EXPECT_TRUE(is_woken);
+}
+
+TEST_F(PoolRules, ASilentNewConnectionSaysNothingAboutOthers) {
+  reserve_and_wait();
+  pool.give_back(open_working());
+  time_out(open_silent(), 0s);
+  EXPECT_TRUE(has_idle(Choice::unreserved));
+  EXPECT_TRUE(has_idle(Choice::reserved));
+}
+
+TEST_F(PoolRules, AnEarlyTimeoutOfASiblingSparesOnlyTheReservedConnection) {
+  reserve_and_wait();
+  pool.give_back(open_working());
+  time_out(open_working(), 0s);
+  EXPECT_FALSE(has_idle(Choice::unreserved));
+  EXPECT_TRUE(has_idle(Choice::reserved));
+  EXPECT_FALSE(waiting->is_interrupted());
+}
+
+TEST_F(PoolRules, TheReservedConnectionReturnsAfterAnEarlyTimeoutOnceItHasReplied) {
+  reserve_and_wait();
+  time_out(pool.take(0, Choice::reserved), 0s);
+  EXPECT_FALSE(has_idle(Choice::any));
+  sockets.front().peer_sends("+PONG\r\n");
+  EXPECT_TRUE(eventually([&] { return has_idle(Choice::reserved); }));
+  EXPECT_FALSE(waiting->is_interrupted());
+}
+
+TEST_F(PoolRules, AFullTimeoutOfTheReservedConnectionRestartsTheWaits) {
+  reserve_and_wait();
+  time_out(pool.take(0, Choice::reserved), endpoint.command_timeout);
+  EXPECT_TRUE(waiting->is_interrupted());
+}
+
+TEST_F(PoolRules, ARefusalThatNoOtherServerCouldMendSparesTheReservedConnection) {
+  reserve_and_wait();
+  for (const auto* const text : {"TRYAGAIN Multiple keys", "TRYAGAIN MOVED 1 a:1", "MISCONF"}) {
+    refuse(pool.take(0, Choice::reserved), text);
+    ASSERT_TRUE(has_idle(Choice::reserved)) << text;
+  }
+  EXPECT_FALSE(waiting->is_interrupted());
+}
+
+TEST_F(PoolRules, ARefusalOfAllWritesReplacesTheReservedConnectionAndRestartsTheWaits) {
+  for (const auto* const text : {"NOREPLICAS", "BUSY", "LOADING", "READONLY"}) {
+    reserve_and_wait();
+    refuse(pool.take(0, Choice::reserved), text);
+    EXPECT_FALSE(has_idle(Choice::any)) << text;
+    EXPECT_TRUE(waiting->is_interrupted()) << text;
+    waiting.reset();
+  }
+}
+
+TEST_F(PoolRules, AReplicaLosesAllIdleConnections) {
+  reserve_and_wait();
+  pool.give_back(open_working());
+  refuse(open_working(), "READONLY");
+  EXPECT_FALSE(has_idle(Choice::any));
+}
+
+TEST_F(PoolRules, AReservedConnectionThatWasNeverAcceptedRestartsNoWait) {
+  reserve_and_wait();
+  refuse(pool.take(0, Choice::reserved), "ERR max number of clients reached");
+  EXPECT_FALSE(has_idle(Choice::any));
+  EXPECT_FALSE(waiting->is_interrupted());
+}
+
+TEST_F(PoolRules, AConnectionIsTrustedByItsLatestRequestAndNotByItsReturn) {
+  pool.give_back(open_silent());
+  sockets.back().peer_closes();
+  EXPECT_TRUE(eventually([&] { return !has_idle(Choice::unreserved); }, 500ms));
+}
+
+TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
+  const auto release = [] {
+    const auto keys = std::make_shared<const Keys>(Keys{"lock:a", "lock-signal:a"});
+    return std::make_unique<PendingRelease>(
+        std::make_shared<const ReleaseTarget>(ReleaseTarget{keys, "id", "1000"}), never);
+  };
+  auto connection = open_working();
+  connection->defer(release());
+  sockets.back().peer_sends("-TRYAGAIN\r\n");
+  connection->drain_by(never);
+  pool.give_back(std::move(connection));
+  EXPECT_TRUE(resent.take());
+
+  connection = pool.take(0, Choice::unreserved);
+  ASSERT_TRUE(connection) << "a refusal does not close the connection";
+  connection->defer(release());
+  pool.give_back(std::move(connection));
+  sockets.back().peer_closes();
+  EXPECT_TRUE(eventually([&] { return (void)pool.maintain(), resent.first() != nullptr; }));
+}
+
+}  // namespace
+}  // namespace redis_lock_test
