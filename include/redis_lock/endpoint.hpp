@@ -146,6 +146,16 @@ struct Endpoint {
   /// for up to `retry_for`. After that, the operation throws errc::authentication_failed.
   std::function<Credentials()> credentials{};
 
+  /// Namespace that keeps the locks of this Client apart from those of other environments or
+  /// services. The namespace and a colon are put before every key that the library makes up, as in
+  /// `staging:lock:job`. Keys that you pass to a guarded write are used as they are. Default none.
+  ///
+  /// It may have several parts, as in `shop:staging`. No part may be empty, or be one of the
+  /// library's key prefixes, such as `lock`, `cache` or `once`. Braces and invisible characters are
+  /// refused too. Clients in different namespaces do not exclude each other: before you change the
+  /// namespace of running programs, read docs/deploying.md.
+  std::string key_namespace{};
+
   /// Parses a URI. No I/O.
   ///
   ///     redis://[user[:password]@]host[:port][/db]    IPv6 addresses in brackets
@@ -161,6 +171,7 @@ struct Endpoint {
   ///
   /// Every scheme accepts these parameters, each at most once:
   /// ?connect_timeout=…&command_timeout=…&retry_for=…&spin=…&client_name=…&max_idle=n&db=n
+  /// and ?namespace=…, which sets `key_namespace` and must not be empty.
   ///
   /// If both the path and `db` name a database, they must agree. Times are written as `50us`,
   /// `500ms`, `5s`, `1m30s`, `1.5h` or `1d`, up to 100 years. A number without a unit means

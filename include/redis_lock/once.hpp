@@ -35,6 +35,9 @@ namespace redis_lock {
 /// and is the marker's time to live. While the marker exists, a call takes one round trip. Remove
 /// the marker with `Cache{client, "once:"}.erase(name)`.
 ///
+/// Options::key_prefix does not cover the marker. To keep environments that share a server apart,
+/// set Endpoint::key_namespace, which is put before both keys.
+///
 /// If f throws, no marker is stored, and the exception propagates to the caller. The next waiter
 /// then runs its own f, as with std::call_once. If the process crashes, the next waiter does so
 /// when the lease expires.

@@ -68,6 +68,7 @@ class REDIS_LOCK_CAPABILITY("mutex") QuorumLock : public BasicLock<detail::Major
   /// - there are fewer than three nodes, or an even number;
   /// - the same server is listed twice;
   /// - a node uses Sentinel or is a cluster;
+  /// - the nodes differ in Endpoint::key_namespace;
   /// - expire is no_expiry or less than 10 ms;
   /// - fencing, replicas or deferred_unlock is set.
   QuorumLock(std::vector<Client> nodes, std::string name, Options options = {});

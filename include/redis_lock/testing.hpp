@@ -34,9 +34,9 @@ namespace redis_lock {
 /// alias, therefore runs with either.
 ///
 /// FakeLocks with the same name (and Options::key_prefix) exclude each other, in all threads of the
-/// process, if their Clients have the same server and database. Waiters get the lock in order of
-/// arrival. Leases expire and are renewed, callbacks are called, and Client::stats() counts. The
-/// Client never connects. In a forked child all locks are free.
+/// process, if their Clients have the same server, database and namespace. Waiters get the lock in
+/// order of arrival. Leases expire and are renewed, callbacks are called, and Client::stats()
+/// counts. The Client never connects. In a forked child all locks are free.
 ///
 /// lose() and fail_next() simulate failures that are hard to provoke with a real Redis.
 class REDIS_LOCK_CAPABILITY("mutex") FakeLock : public GuardingLock<detail::InMemory> {

@@ -4,6 +4,7 @@ redis_lock_test(redis_lock_command_test FRAMEWORK gtest LABEL command TIMEOUT 60
   once_test.cpp
   signals_test.cpp
   admin_test.cpp
+  namespace_test.cpp
   server_test.cpp
   usage_test.cpp
   ../../tools/redis-lock/waiters.cpp

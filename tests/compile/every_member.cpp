@@ -24,6 +24,7 @@ redis_lock::Client connect() {
   endpoint.host =
       redis_lock::Endpoint::from_env().host + redis_lock::Endpoint::from_env("NAME").host;
   endpoint.origin = "NAME";
+  endpoint.key_namespace = "staging";
   endpoint.host = "localhost";
   endpoint.port = std::uint16_t{6379};
   endpoint.unix_socket = "/run/redis.sock";

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include <redis_lock/client.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>
 
@@ -39,9 +40,10 @@ Parsed parse(std::string_view uri) {
 bool equal(const Endpoint& a, const Endpoint& b) {
   return a.host == b.host && a.port == b.port && a.unix_socket == b.unix_socket &&
          a.username == b.username && a.password == b.password && a.database == b.database &&
-         a.client_name == b.client_name && a.connect_timeout == b.connect_timeout &&
-         a.command_timeout == b.command_timeout && a.retry_for == b.retry_for &&
-         a.cluster == b.cluster && a.sentinel.has_value() == b.sentinel.has_value() &&
+         a.client_name == b.client_name && a.key_namespace == b.key_namespace &&
+         a.connect_timeout == b.connect_timeout && a.command_timeout == b.command_timeout &&
+         a.retry_for == b.retry_for && a.cluster == b.cluster &&
+         a.sentinel.has_value() == b.sentinel.has_value() &&
          (!a.sentinel || (a.sentinel->addresses == b.sentinel->addresses &&
                           a.sentinel->master_name == b.sentinel->master_name &&
                           a.sentinel->username == b.sentinel->username &&
@@ -86,6 +88,8 @@ std::string uri_of(const Endpoint& endpoint) {
              "&sentinel_password=" + percent_encoded(endpoint.sentinel->password) + "&";
     }
   }
+  if (!endpoint.key_namespace.empty())
+    uri += "namespace=" + percent_encoded(endpoint.key_namespace) + "&";
   // A time in milliseconds may be more than the URI takes; then it is a number of seconds.
   const auto time = [](std::chrono::milliseconds value) {
     if (value.count() % 1000 != 0) return std::to_string(value.count());
@@ -110,6 +114,10 @@ void check_parsed(const Endpoint& endpoint) {
         "written and read again, it is the same");
   try {
     const redis_lock::Client client{endpoint};
+    const auto key = redis_lock::detail::in_namespace(endpoint, "lock:{name}");
+    check(redis_lock::detail::hash_tag(key) == "name", "a namespace changes no hash tag");
+    check(endpoint.key_namespace.empty() || key.compare(0, 5, "lock:") != 0,
+          "a Client without a namespace cannot have the key");
   } catch (const std::invalid_argument&) {
   }
 }

@@ -41,6 +41,7 @@ std::string parsed(std::string_view uri) {
   describe("password", endpoint.password, "");
   describe("db", endpoint.database, 0);
   describe("name", endpoint.client_name, "");
+  describe("namespace", endpoint.key_namespace, "");
   describe_time("connect", endpoint.connect_timeout, defaults.connect_timeout);
   describe_time("command", endpoint.command_timeout, defaults.command_timeout);
   describe_time("retry", endpoint.retry_for, defaults.retry_for);
@@ -96,6 +97,12 @@ TEST(Uri, HasParameters) {
         "host=h name=web-1 connect=250000 command=3000000 retry=90000000 "},
        {"redis://h?max_idle=8&spin=20us", "host=h spin=20 idle=8 "},
        {"redis://h?spin=1&retry_for=0", "host=h retry=0 spin=1000 "}});
+}
+
+TEST(Uri, HasANamespaceInEveryScheme) {
+  for (const std::string uri :
+       {"redis://h", "rediss://h", "unix:///s", "redis+sentinel://h/m", "valkey+cluster://h"})
+    EXPECT_EQ(Endpoint::parse(uri + "?namespace=shop:a%2Fb").key_namespace, "shop:a/b") << uri;
 }
 
 TEST(Uri, AsksForTlsByItsScheme) {
@@ -179,6 +186,7 @@ TEST(MalformedUri, IsRefusedWithTheReason) {
       {"db must be", {"unix:///s?db=-1", "unix:///s?db=", "redis://h?db=x"}},
       {"name different databases",
        {"redis://h/1?db=2", "redis://h/0?db=1", "valkey+sentinel://h/m/1?db=0"}},
+      {"namespace must not be empty", {"redis://h?namespace=", "redis://h?namespace&db=1"}},
       {"max_idle must be",
        {"redis://h?max_idle=", "redis://h?max_idle=-1", "redis://h?max_idle=8s"}},
       {"insecure must be true or false", {"rediss://h?insecure", "rediss://h?insecure=1"}},

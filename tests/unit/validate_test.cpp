@@ -77,28 +77,63 @@ TEST(ValidatedFleet, HasAddressesAndNames) {
   }
 }
 
+TEST(ValidatedNamespace, CannotCollideOrChangeASlot) {
+  const auto of = [](const std::string& name) {
+    return complaint([&](Endpoint& endpoint) { endpoint.key_namespace = name; });
+  };
+  for (const auto* good : {"", "staging", "shop:staging", "locks", "my-lock", "a*[b]?", "\xc3\xa4"})
+    EXPECT_EQ(of(good), "") << good;
+  for (const auto* bad : {"lock", "lock:x", "a:lock", "a:once:b", "lock-signal", "lock-fence",
+                          "cache", "once", "semaphore", "semaphore-signal", "shared-lock-fence"})
+    EXPECT_THAT(of(bad), ::testing::HasSubstr("could collide")) << bad;
+  for (const auto* bad : {"{a}", "a{", "}", "${ENV}"})
+    EXPECT_THAT(of(bad), ::testing::HasSubstr("braces")) << bad;
+  for (const auto* bad : {":", "a:", ":a", "a::b"})
+    EXPECT_THAT(of(bad), ::testing::HasSubstr("':'")) << bad;
+  for (const auto& bad : std::vector<std::string>{"a\r", {"a\0b", 3}, "\xe2\x80\x8b-a"})
+    EXPECT_THAT(of(bad), ::testing::HasSubstr("invisible")) << bad;
+}
+
+Endpoint cluster_in(const std::string& key_namespace) {
+  Endpoint endpoint;
+  endpoint.cluster = two_servers;
+  endpoint.key_namespace = key_namespace;
+  return endpoint;
+}
+
+TEST(KeysOnCluster, OfAValueAndItsLockShareASlotInANamespace) {
+  using redis_lock::detail::slot_of;
+  using redis_lock::detail::value_key;
+  const auto cluster = cluster_in("a");
+  EXPECT_EQ(value_key(cluster_in(""), "once:job"), "once:job");
+  EXPECT_EQ(value_key(cluster, "once:job"), "a:{once:job}");
+  EXPECT_EQ(value_key(cluster, "once:{job}"), "a:once:{job}");
+  for (const auto* name : {"once:job", "once:{job}", "once:{", "once:}", "once:{}x"})
+    EXPECT_EQ(slot_of(value_key(cluster, name)), slot_of(routable_keys(cluster, name, {}).lock));
+}
+
 TEST(KeysOnCluster, AreInOneSlot) {
   Options options;
   options.fencing = true;
-  const auto plain = routable_keys(true, "job", options);
+  const auto plain = routable_keys(cluster_in(""), "job", options);
   EXPECT_EQ(plain.lock, "lock:{job}");
   EXPECT_EQ(plain.signal, "lock-signal:{job}");
   EXPECT_EQ(plain.fence, "lock-fence:{job}");
   for (const std::string tagged : {"{job}", "a{job}b", "{a}{b}"})
-    EXPECT_EQ(routable_keys(true, tagged, options).lock, "lock:" + tagged);
+    EXPECT_EQ(routable_keys(cluster_in(""), tagged, options).lock, "lock:" + tagged);
   for (const std::string untagged : {"{}job", "{job", "jo}b", "{}{job}"})
-    EXPECT_EQ(routable_keys(true, untagged, options).lock, "lock:{" + untagged + "}");
+    EXPECT_EQ(routable_keys(cluster_in(""), untagged, options).lock, "lock:{" + untagged + "}");
 }
 
 TEST(KeysOnCluster, MayHaveAHashTagInTheirPrefixes) {
   Options options;
   options.key_prefix = "{app}lock:";
-  EXPECT_THROW((void)routable_keys(true, "job", options), std::invalid_argument);
+  EXPECT_THROW((void)routable_keys(cluster_in(""), "job", options), std::invalid_argument);
   options.signal_prefix = "{app}signal:";
-  EXPECT_EQ(routable_keys(true, "job", options).signal, "{app}signal:job");
+  EXPECT_EQ(routable_keys(cluster_in(""), "job", options).signal, "{app}signal:job");
   options.fencing = true;
-  EXPECT_THROW((void)routable_keys(true, "job", options), std::invalid_argument);
-  EXPECT_THROW((void)routable_keys(true, "}job", Options{}), std::invalid_argument);
+  EXPECT_THROW((void)routable_keys(cluster_in(""), "job", options), std::invalid_argument);
+  EXPECT_THROW((void)routable_keys(cluster_in(""), "}job", Options{}), std::invalid_argument);
 }
 
 TEST(ValidatedReplicas, HaveATimeoutIfTheyAreWaitedFor) {

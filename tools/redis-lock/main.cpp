@@ -70,7 +70,8 @@ void add_target(CLI::App& app, Target& target, UriSource& source) {
   auto* const uri =
       app.add_option("--uri", source.uri,
                      "Where Redis is: redis://[user[:password]@]host[:port][/db], rediss://..., "
-                     "unix:///path, redis+sentinel://..., redis+cluster://...; else $REDIS_URL, "
+                     "unix:///path, redis+sentinel://..., redis+cluster://..., each with an "
+                     "optional ?namespace=NAME; else $REDIS_URL, "
                      "else redis://127.0.0.1:6379")
           ->type_name("URI");
   app.add_option("--uri-file", source.file,
@@ -280,7 +281,10 @@ int dispatch(int argc, char** argv) {
                  period = time;
                });
   add_running(once_command, run);
-  once_command.footer(run_command.get_footer());
+  once_command.footer(
+      "--key-prefix does not cover the marker, the key once:NAME that records a success. To keep\n"
+      "environments apart, put ?namespace=... into the URI.\n\n" +
+      run_command.get_footer());
   add_target(once_command, target, source);
 
   auto& list_command = *app.add_subcommand("list", "List the locks that are held");

@@ -30,7 +30,7 @@ class InspectableOnce : public redis_lock::detail::Once {
   [[nodiscard]] std::optional<Marker> read_marker(std::chrono::milliseconds retry_for) {
     namespace detail = redis_lock::detail;
     auto& client = state().backend().client();
-    const auto& key = name();
+    const auto key = key_of_value();
     auto limits = client.limits(client.slot_of(key));
     limits.retry_for = retry_for;
     const auto read = [&](detail::Connection& connection) -> std::optional<Marker> {

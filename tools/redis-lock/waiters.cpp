@@ -114,12 +114,12 @@ class WaiterCounter {
   };
 
   /// Returns the lock that `key` belongs to, or nothing if the key has none of these prefixes.
-  [[nodiscard]] static std::optional<WaitedFor> name_of(
+  [[nodiscard]] std::optional<WaitedFor> name_of(
       const std::string& key,
-      std::initializer_list<std::pair<std::string_view, LockKind>> prefixes) {
+      std::initializer_list<std::pair<std::string_view, LockKind>> prefixes) const {
     for (const auto& [prefix, kind] : prefixes) {
-      if (key.compare(0, prefix.size(), prefix) == 0)
-        return WaitedFor{kind, key.substr(prefix.size())};
+      const auto start = detail::in_namespace(target_.endpoint, std::string{prefix});
+      if (key.starts_with(start)) return WaitedFor{kind, key.substr(start.size())};
     }
     return std::nullopt;
   }
@@ -158,23 +158,26 @@ class WaiterCounter {
   return blocked_clients(detail::string_of(reply, "CLIENT LIST").value_or(""), database);
 }
 
-/// Wakes the clients that wait for any lock at this server. They queue again, and so can be seen.
-/// `waiting` is the number of all blocked clients.
+/// Wakes the clients that wait for any lock of the namespace at this server. They queue again, and
+/// so can be seen. `waiting` is the number of all blocked clients.
 void wake_waiters(detail::Connection& connection, const Target& target, std::size_t waiting) {
   // Any element wakes a waiter. With "1", each waiter of version 0.10 would wake the others again.
   std::vector<std::string_view> words(2 + waiting, "0");
   words[0] = "LPUSH";
-  const std::pair<std::string_view, std::string_view> signals[]{
-      {target.key_prefix, target.signal_prefix},
-      {prefix::gate, prefix::signal},
-      {prefix::permits, prefix::permit_signal}};
+  const auto in_namespace = [&](std::string_view prefix) {
+    return detail::in_namespace(target.endpoint, std::string{prefix});
+  };
+  const std::pair<std::string, std::string> signals[]{
+      {in_namespace(target.key_prefix), in_namespace(target.signal_prefix)},
+      {in_namespace(prefix::gate), in_namespace(prefix::signal)},
+      {in_namespace(prefix::permits), in_namespace(prefix::permit_signal)}};
   for (const auto& [of_locks, of_signals] : signals) {
     std::string cursor = "0";
     do {
       auto [next, keys] = detail::scan(connection, of_locks, cursor);
       detail::Commands commands;
       for (const auto& key : keys) {
-        const auto signal = std::string(of_signals) + key.substr(of_locks.size());
+        const auto signal = of_signals + key.substr(of_locks.size());
         words[1] = signal;
         commands.add(words.data(), words.size()).add({"DEL", signal});
       }
@@ -190,8 +193,8 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
   return all;
 }
 
-/// Counts the waiters on the server that owns `slot`. Returns nothing if not every blocked client
-/// was seen to queue again.
+/// Counts the waiters on the server that owns `slot`. Outside a namespace, returns nothing if not
+/// every blocked client was seen to queue again.
 [[nodiscard]] std::optional<Waiters> count_on(const Target& target, int database,
                                               const std::shared_ptr<detail::Connector>& servers,
                                               detail::Slot slot) {
@@ -210,7 +213,7 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
 
   WaiterCounter watch{target};
   bool by_address = false;
-  // The result of the previous poll, if it accounted for all blocked clients.
+  // The result of the previous poll, if it is usable.
   std::optional<Waiters> before;
   for (const auto end = detail::Clock::now() + longest_watch; detail::Clock::now() < end;) {
     const auto check_at = std::min(end, detail::Clock::now() + check_interval);
@@ -229,7 +232,10 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
     auto waiters = watch.of(blocked, by_address);
     const bool all_seen = sum(waiters) == blocked.size();
     if (all_seen && waiters == before) return waiters;
-    before = all_seen ? std::optional{std::move(waiters)} : std::nullopt;
+    // The waiters of other namespaces are not woken, and so are never seen. In a namespace, a
+    // client that has not queued again by the end of the watch is taken for one of those.
+    const bool counts = all_seen || !target.endpoint.key_namespace.empty();
+    before = counts ? std::optional{std::move(waiters)} : std::nullopt;
   }
   return before;
 }

@@ -24,8 +24,9 @@ using Waiters = std::map<WaitedFor, std::size_t>;
 /// Redis does not report on which key a client is blocked. If CLIENT LIST shows no client blocked
 /// in BLPOP, there are no waiters. Otherwise this function starts MONITOR, which costs the server
 /// throughput, and wakes all waiters. It then watches until it has seen every blocked client queue
-/// again. That may change the order of the waiters. The count fails if a blocked client is not seen
-/// to queue again, for example because it waits for something other than a lock.
+/// again. That may change the order of the waiters. Outside a namespace, the count fails if a
+/// blocked client is not seen to queue again, for example because it waits for something other than
+/// a lock.
 [[nodiscard]] std::optional<Waiters> count_waiters(const Target& target, std::string& why);
 
 /// One line of MONITOR: `1700000000.123456 [0 127.0.0.1:4711] "BLPOP" "key" "3"`.

@@ -32,6 +32,7 @@
 #include <redis_lock/detail/lock/shared_value.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
@@ -99,7 +100,7 @@ class ComputeScope : Pinned {
     ClientState& client, const char* operation, const std::string& name, const Commands& commands,
     const Deadline& retry_deadline = never, Cancellation* cancellation = nullptr) {
   require_size("key", name, size_limit::name);
-  auto limits = client.limits(client.slot_of(name));
+  auto limits = client.limits(client.slot_of(value_key(client.endpoint(), name)));
   limits.deadline = retry_deadline;
   limits.cancellation = cancellation;
   return client.run_operation(operation, name, limits, [&](Connection& connection) {
@@ -135,9 +136,10 @@ inline constexpr milliseconds refresh_pause{1000};
 REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::find(milliseconds refresh_before,
                                                        const Deadline& retry_deadline,
                                                        Cancellation* cancellation) {
+  const auto key = key_of_value();
   Commands commands;
-  commands.add({"GET", name()}).expect_data();
-  if (refresh_before > milliseconds::zero()) commands.add({"PTTL", name()});
+  commands.add({"GET", key}).expect_data();
+  if (refresh_before > milliseconds::zero()) commands.add({"PTTL", key});
   const auto sent = Time::clock::now();
   const auto replies = run_value_commands(state().backend().client(), "get", name(), commands,
                                           retry_deadline, cancellation);
@@ -148,10 +150,15 @@ REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::find(milliseconds refresh_befo
   return found;
 }
 
+REDIS_LOCK_DEFINITION std::string ValueLock::key_of_value() const {
+  return value_key(state().backend().client().endpoint(), name());
+}
+
 REDIS_LOCK_DEFINITION bool ValueLock::shares_slot_with_value() const {
   const auto& client = state().backend().client();
   return !client.is_cluster() ||
-         slot_of(name()) == slot_of(routable_keys(true, name(), state().options()).lock);
+         slot_of(key_of_value()) ==
+             slot_of(routable_keys(client.endpoint(), name(), state().options()).lock);
 }
 
 REDIS_LOCK_DEFINITION std::string ValueLock::value_identity() const {
@@ -165,7 +172,8 @@ REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
                                               Cancellation* cancellation) {
   const auto* const operation = deadline.at() == never ? "lock" : "try_lock";
   refuse_if_computing(operation);
-  AwaitedValue value{name()};
+  const auto key = key_of_value();
+  AwaitedValue value{key};
   const bool acquired =
       state().acquire(operation, deadline, retry_deadline, cancellation, found ? &value : nullptr);
   if (found) *found = std::move(value.found);
@@ -257,12 +265,13 @@ REDIS_LOCK_DEFINITION std::string ValueLock::compute(
 
 REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds ttl) {
   require_size("value", value, size_limit::value);
+  const auto key = key_of_value();
   const auto lease = state().current();
   const auto expire =
       ttl == no_expiry ? std::string{} : std::to_string(clamp_duration(ttl).count());
-  state().evaluate(
-      "guarded_set", store_value_script, {name(), lease ? lease->keys->signal : name()},
-      {std::string(value), expire, lease ? lease->signal_expire : "1"}, &idempotent_script);
+  state().evaluate("guarded_set", store_value_script, {key, lease ? lease->keys->signal : key},
+                   {std::string(value), expire, lease ? lease->signal_expire : "1"},
+                   &idempotent_script);
 }
 
 REDIS_LOCK_DEFINITION void ValueLock::keep_after_unlock(Time time) {
@@ -273,8 +282,9 @@ REDIS_LOCK_DEFINITION void ValueLock::keep_after_unlock(Time time) {
 
 REDIS_LOCK_DEFINITION std::optional<std::string> Cache::get(const std::string& key) {
   const auto name = prefix_ + key;
+  const auto redis_key = detail::value_key(client_.state_->endpoint(), name);
   const auto replies = detail::run_value_commands(
-      *client_.state_, "get", name, detail::Commands{}.add({"GET", name}).expect_data());
+      *client_.state_, "get", name, detail::Commands{}.add({"GET", redis_key}).expect_data());
   return detail::string_of(replies.front(), "GET");
 }
 
@@ -283,12 +293,13 @@ REDIS_LOCK_DEFINITION void Cache::set(const std::string& key, std::string_view v
   detail::require(ttl > ttl.zero(), "ttl must be positive");
   detail::require_size("value", value, detail::size_limit::value);
   const auto name = prefix_ + key;
+  const auto redis_key = detail::value_key(client_.state_->endpoint(), name);
   const auto expire = std::to_string(detail::clamp_duration(ttl).count());
   detail::Commands command;
   if (ttl == no_expiry) {
-    command.add({"SET", name, value});
+    command.add({"SET", redis_key, value});
   } else {
-    command.add({"SET", name, value, "PX", expire});
+    command.add({"SET", redis_key, value, "PX", expire});
   }
   (void)detail::run_value_commands(*client_.state_, "set", name, command);
 }
@@ -297,13 +308,14 @@ REDIS_LOCK_DEFINITION void Cache::set(Lock& lock, std::string_view value,
                                       std::chrono::milliseconds ttl) {
   detail::require(lock.name().compare(0, prefix_.size(), prefix_) == 0,
                   "lock must be one that lock() has returned");
-  lock.guarded_set(lock.name(), value, ttl);
+  lock.guarded_set(detail::value_key(client_.state_->endpoint(), lock.name()), value, ttl);
 }
 
 REDIS_LOCK_DEFINITION bool Cache::erase(const std::string& key) {
   const auto name = prefix_ + key;
+  const auto redis_key = detail::value_key(client_.state_->endpoint(), name);
   const auto replies = detail::run_value_commands(*client_.state_, "erase", name,
-                                                  detail::Commands{}.add({"DEL", name}));
+                                                  detail::Commands{}.add({"DEL", redis_key}));
   return detail::integer_of(replies.front(), "DEL") > 0;
 }
 

@@ -33,6 +33,7 @@
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/error.hpp>
@@ -136,7 +137,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     /// cancelled while Redis is unreachable.
     [[nodiscard]] std::optional<std::string> other_holder(detail::Cancellation& cancellation) {
       auto& client = state().backend().client();
-      const auto key = detail::routable_keys(client.is_cluster(), name(), state().options()).lock;
+      const auto key = detail::routable_keys(client.endpoint(), name(), state().options()).lock;
       auto limits = client.limits(client.slot_of(key));
       limits.cancellation = &cancellation;
       auto holder = client.run_operation(

@@ -19,6 +19,7 @@
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
@@ -111,11 +112,13 @@ REDIS_LOCK_DEFINITION std::size_t reset_all(Client client, const std::string& ke
   const auto reset = [&](detail::Connection& connection, const std::vector<std::string>& found,
                          std::vector<detail::MovedKey>& moved_keys) {
     std::vector<detail::Keys> all;
-    for (const auto& key : found) {
+    for (const auto& whole_key : found) {
+      const auto key = detail::without_namespace(state.endpoint(), whole_key);
       const auto shared = detail::shared_key(key);
       auto keys = shared ? detail::keys_of(key.substr(shared->prefix.size()), {}, shared->kind)
                          : detail::Keys{key, signal_prefix + key.substr(key_prefix.size())};
-      if (state.slot_of(keys.signal) == state.slot_of(key))
+      keys = detail::in_namespace(state.endpoint(), std::move(keys));
+      if (state.slot_of(keys.signal) == state.slot_of(whole_key))
         all.push_back(std::move(keys));  // the keys of a real lock share one cluster slot
     }
     if (all.empty()) return;

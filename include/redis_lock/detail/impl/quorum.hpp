@@ -22,8 +22,8 @@ namespace redis_lock {
 namespace detail {
 
 /// Returns `nodes` unchanged. Throws std::invalid_argument if there are fewer than three nodes, if
-/// their number is even, if a node uses Sentinel or a cluster, or if two nodes have the same Client
-/// or address.
+/// their number is even, if a node uses Sentinel or a cluster, if the namespaces differ, or if two
+/// nodes have the same Client or address.
 [[nodiscard]] inline std::vector<std::shared_ptr<ClientState>> validated_nodes(
     std::vector<std::shared_ptr<ClientState>> nodes) {
   require(nodes.size() >= 3, "there must be three nodes or more");
@@ -33,6 +33,8 @@ namespace detail {
     const auto& endpoint = (*node)->endpoint();
     require(!endpoint.sentinel && endpoint.cluster.empty(),
             "nodes must be single servers: a failover of one could undo its vote");
+    require(endpoint.key_namespace == nodes.front()->endpoint().key_namespace,
+            "nodes must have the same key_namespace");
     for (auto earlier = nodes.begin(); earlier != node; ++earlier) {
       require(*earlier != *node, "nodes must not contain copies of one Client");
       const auto& other = (*earlier)->endpoint();

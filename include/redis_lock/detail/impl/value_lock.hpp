@@ -22,7 +22,7 @@ namespace redis_lock::detail {
 class Cancellation;
 
 /// Lock under which one caller computes a value in Redis, while the others wait for the value. Its
-/// name is the key of the value.
+/// name is the key of the value, without the namespace.
 class ValueLock : public Lock {
  public:
   using Lock::Lock;
@@ -38,6 +38,8 @@ class ValueLock : public Lock {
   /// `retry_deadline` or the cancellation.
   [[nodiscard]] Found find(milliseconds refresh_before, const Deadline& retry_deadline,
                            Cancellation* cancellation = nullptr);
+  /// Returns the Redis key of the value.
+  [[nodiscard]] std::string key_of_value() const;
   /// Returns whether one script can access both the value and this lock. That is false only if they
   /// are in different slots of a cluster.
   [[nodiscard]] bool shares_slot_with_value() const;

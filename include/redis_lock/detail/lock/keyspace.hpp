@@ -43,7 +43,8 @@ inline constexpr std::array shared_keys{SharedKey{shared_prefix::gate, Keys::Kin
 }
 
 /// A filter for the keys of the locks that have one key_prefix. With the default prefix, it also
-/// accepts the keys of SharedLock and Semaphore.
+/// accepts the keys of SharedLock and Semaphore. All its keys and prefixes are without the
+/// namespace.
 class LockKeys {
  public:
   /// Creates the filter for keys that begin with `key_prefix`. The two other prefixes identify keys
@@ -72,10 +73,10 @@ class LockKeys {
 
   /// Returns the key prefixes to scan for: the key of every lock that this filter accepts begins
   /// with one of them.
-  [[nodiscard]] std::vector<std::string_view> prefixes() const {
-    std::vector<std::string_view> all{prefix_};
+  [[nodiscard]] std::vector<std::string> prefixes() const {
+    std::vector<std::string> all{prefix_};
     if (!has_shared_) return all;
-    for (const auto& shared : shared_keys) all.push_back(shared.prefix);
+    for (const auto& shared : shared_keys) all.emplace_back(shared.prefix);
     return all;
   }
 
@@ -151,7 +152,8 @@ template <class Link>
   return !nodes.is_error() && (contains_text(nodes, "->-") || contains_text(nodes, "-<-"));
 }
 
-/// Finds the keys of all locks with SCAN, on every master. Throws Error, which names `operation`.
+/// Finds the keys of all locks in the client's namespace with SCAN, on every master. Throws Error,
+/// which names `operation`.
 ///
 /// Calls `visit(Connection&, keys, moved_keys)` for each batch of keys. That function handles the
 /// batch in one exchange, and adds keys that have migrated to `moved_keys`. Each of those is passed
@@ -171,7 +173,11 @@ void walk_locks(ClientState& client, const char* operation, const LockKeys& lock
   const auto fetch_slot_map = [&](Connection&) {
     return client.runner().topology().fetch_slot_map();
   };
-  const auto is_other = [&](const std::string& key) { return !locks.may_have(key); };
+  const auto is_other = [&](const std::string& key) {
+    return !locks.may_have(without_namespace(client.endpoint(), key));
+  };
+  auto prefixes = locks.prefixes();
+  for (auto& prefix : prefixes) prefix = in_namespace(client.endpoint(), prefix);
   const auto is_open = [&](Slot slot) {
     return client.is_cluster() && perform(slot, has_open_slot);
   };
@@ -183,7 +189,8 @@ void walk_locks(ClientState& client, const char* operation, const LockKeys& lock
       std::string cursor = "0";
       do {
         cursor = perform(server, [&](Connection& connection) {
-          auto [next, keys] = scan(connection, locks.prefixes(), cursor);
+          auto [next, keys] = scan(
+              connection, std::vector<std::string_view>(prefixes.begin(), prefixes.end()), cursor);
           keys.erase(std::remove_if(keys.begin(), keys.end(), is_other), keys.end());
           if (!keys.empty()) visit(connection, keys, moved_keys);
           return std::move(next);

@@ -1,11 +1,14 @@
 #pragma once
 
-// Builds the Redis keys that follow from a name and its options.
+// Builds the Redis keys that follow from a name, its options and the namespace of its Client. Every
+// key that the library makes up must pass through in_namespace().
 
+#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include <redis_lock/detail/protocol/limits.hpp>
@@ -23,6 +26,34 @@ inline constexpr std::string_view gate{"shared-lock:"}, readers{"shared-lock-rea
     permits{"semaphore:"}, permit_signal{"semaphore-signal:"};
 inline constexpr std::array all{gate, readers, signal, drained, fence, permits, permit_signal};
 }  // namespace shared_prefix
+
+/// Returns whether `prefix` is one of the prefixes that the library's keys have by default.
+[[nodiscard]] inline bool is_default_prefix(std::string_view prefix) {
+  const Options defaults;
+  return prefix == defaults.key_prefix || prefix == defaults.signal_prefix ||
+         prefix == defaults.fence_prefix || prefix == "cache:" || prefix == "once:" ||
+         std::count(shared_prefix::all.begin(), shared_prefix::all.end(), prefix) > 0;
+}
+
+/// Returns `key` with the endpoint's namespace and a colon before it, if there is a namespace.
+[[nodiscard]] inline std::string in_namespace(const Endpoint& endpoint, std::string key) {
+  if (endpoint.key_namespace.empty()) return key;
+  return endpoint.key_namespace + ':' + key;
+}
+
+/// Returns `keys` with each used key in the endpoint's namespace.
+[[nodiscard]] inline Keys in_namespace(const Endpoint& endpoint, Keys keys) {
+  for (auto* key : {&keys.lock, &keys.signal, &keys.fence, &keys.peer_key, &keys.drained}) {
+    if (!key->empty()) *key = in_namespace(endpoint, std::move(*key));
+  }
+  return keys;
+}
+
+/// Undoes in_namespace(). `key` must be in the endpoint's namespace.
+[[nodiscard]] inline std::string without_namespace(const Endpoint& endpoint,
+                                                   const std::string& key) {
+  return key.substr(endpoint.key_namespace.empty() ? 0 : endpoint.key_namespace.size() + 1);
+}
 
 /// Returns the Redis keys for acquiring `name` as `kind`. Each key is a prefix followed by `name`.
 /// A Lock takes its prefixes from `options`, and the other kinds have fixed ones. `capacity` is the
@@ -49,15 +80,16 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
   return {key(options.key_prefix), key(options.signal_prefix), fence(options.fence_prefix)};
 }
 
-/// Returns the keys like keys_of(), but makes sure that all are in one slot if `is_cluster` is
-/// true. If the lock's key has no hash tag, the name becomes the hash tag of all keys. Throws
-/// std::invalid_argument if the keys are still in different slots.
-[[nodiscard]] inline Keys routable_keys(bool is_cluster, const std::string& name,
+/// Returns the keys like keys_of(), but in the endpoint's namespace. On a cluster, also makes sure
+/// that all are in one slot: if the lock's key has no hash tag, the name becomes the hash tag of
+/// all keys. Throws std::invalid_argument if the keys are still in different slots.
+[[nodiscard]] inline Keys routable_keys(const Endpoint& endpoint, const std::string& name,
                                         const Options& options, Keys::Kind kind = Keys::Kind::lock,
                                         std::size_t capacity = 0) {
-  auto keys = keys_of(name, options, kind, capacity);
-  if (!is_cluster) return keys;
-  if (!hash_tag(keys.lock)) keys = keys_of('{' + name + '}', options, kind, capacity);
+  auto keys = in_namespace(endpoint, keys_of(name, options, kind, capacity));
+  if (endpoint.cluster.empty()) return keys;
+  if (!hash_tag(keys.lock))
+    keys = in_namespace(endpoint, keys_of('{' + name + '}', options, kind, capacity));
   const auto slot = slot_of(keys.lock);
   // The keys of a SharedLock differ only in their prefixes, so if the signal is in the slot, all
   // are.
@@ -65,6 +97,17 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
           "name: on a cluster it must not begin with '}', and the prefixes must have the same hash "
           "tag, or none");
   return keys;
+}
+
+/// Returns the key of the Cache value or the marker whose lock is called `name`.
+///
+/// On a cluster, the value must be in the slot of its lock, which is the slot of `name`. A
+/// namespace before the name would select another slot, so the name then becomes the key's hash
+/// tag.
+[[nodiscard]] inline std::string value_key(const Endpoint& endpoint, const std::string& name) {
+  const bool needs_tag =
+      !endpoint.cluster.empty() && !endpoint.key_namespace.empty() && !hash_tag(name);
+  return in_namespace(endpoint, needs_tag ? '{' + name + '}' : name);
 }
 
 /// Returns the addresses that an endpoint names: its sentinels, its cluster nodes, or its only
@@ -77,13 +120,15 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
 }
 
 /// Returns a string that identifies the data set of an endpoint. It is equal for endpoints that
-/// lead to the same keys, as far as their addresses show. It contains no password.
+/// lead to the same keys, as far as their addresses and namespaces show.
+/// It contains no password.
 [[nodiscard]] inline std::string server_identity(const Endpoint& endpoint) {
   auto identity = std::to_string(endpoint.database) + ' ' + endpoint.unix_socket;
   if (endpoint.sentinel) identity += endpoint.sentinel->master_name;
   if (!endpoint.cluster.empty()) identity += ',';  // its keys have hash tags
   for (const auto& [host, port] : addresses_of(endpoint))
     identity += ',' + host + ' ' + std::to_string(port);
+  if (!endpoint.key_namespace.empty()) identity += '{' + endpoint.key_namespace + '}';
   return identity;
 }
 

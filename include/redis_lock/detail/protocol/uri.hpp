@@ -238,7 +238,8 @@ class UriParser {
                                {"spin"},
                                {"max_idle"},
                                {"client_name", &endpoint_.client_name},
-                               {"db"}};
+                               {"db"},
+                               {"namespace"}};
     if (auto& sentinel = endpoint_.sentinel) {
       all.insert(all.end(), {{"sentinel_username", &sentinel->username},
                              {"sentinel_password", &sentinel->password}});
@@ -291,6 +292,10 @@ class UriParser {
       endpoint_.spin = *time;
     } else if (name == "max_idle") {
       endpoint_.max_idle = static_cast<std::size_t>(number<int>(value, name));
+    } else if (name == "namespace") {
+      // An unset variable in a template would otherwise join the Clients that have no namespace.
+      if (value.empty()) fail("namespace must not be empty: for none, leave the parameter out");
+      endpoint_.key_namespace = decode(value, name);
     } else if (name == "db") {
       endpoint_.database = number<int>(value, name);
     } else {

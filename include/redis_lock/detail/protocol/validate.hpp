@@ -109,6 +109,33 @@ void require_supported(const Options& options) {
 /// without overflow.
 inline constexpr std::chrono::hours longest_timeout{24 * 365};
 
+/// Throws std::invalid_argument unless `name` is empty, or is a valid Endpoint::key_namespace.
+///
+/// No part of a namespace may be a default prefix. So in each key, the first such prefix shows
+/// where the namespace ends, and the keys of two namespaces differ whatever the names of their
+/// locks are.
+inline void validate_namespace(std::string_view name) {
+  if (name.empty()) return;
+  require_size("key_namespace", name, size_limit::name);
+  require(
+      name.find_first_of("{}") == name.npos,
+      "key_namespace must not contain braces, which would change the cluster slots of its keys");
+  // A line end that was copied along would silently make another namespace, with other holders.
+  for (std::size_t i = 0; i < name.size(); ++i) {
+    require(size_of_invisible(name.substr(i)) == 0,
+            "key_namespace must not contain control characters or other invisible characters");
+  }
+  for (const auto part : parts_of(name, ':')) {
+    require(!part.empty(),
+            "key_namespace must not begin or end with ':', or contain \"::\": the library adds the "
+            "colon that follows it");
+    require(
+        !is_default_prefix(std::string(part) + ':'),
+        "key_namespace must not have a part that is a prefix of the library's own keys, such as "
+        "lock, cache, once or semaphore: its keys could collide with those of another Client");
+  }
+}
+
 /// Returns the endpoint with its timeouts clamped. Throws std::invalid_argument if it is invalid.
 [[nodiscard]] inline Endpoint validated(Endpoint endpoint) {
   const auto has_nul = [](const std::string& text) { return text.find('\0') != text.npos; };
@@ -144,6 +171,7 @@ inline constexpr std::chrono::hours longest_timeout{24 * 365};
   for (const char c : endpoint.client_name) {
     require(c > ' ' && c <= '~', "client_name must not contain spaces or special characters");
   }
+  validate_namespace(endpoint.key_namespace);
   endpoint.retry_for = clamp_duration(endpoint.retry_for);
   for (const auto time : {&Endpoint::connect_timeout, &Endpoint::command_timeout})
     endpoint.*time = std::min<milliseconds>(endpoint.*time, longest_timeout);
