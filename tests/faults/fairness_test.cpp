@@ -137,11 +137,12 @@ TEST_P(RoleFairness, FirstWaiterFollowsAMinHoldThatOutlastsItsClient) {
 /// Version 0.11 pushes the value 2 while a min_hold still keeps the lock taken.
 TEST_P(RoleFairness, SignalOfAnyValueMakesAWaiterTryAgain) {
   servers.block();
-  LockActor user{role, servers.clients(), name, leased_for(600s)};
+  Proxies proxies{servers};
+  LockActor user{role, proxies.clients(), name, leased_for(600s)};
   auto waiter = user.start_try_for(patience);
   ASSERT_TRUE(servers.are_waiting(1));
   servers.command("LPUSH", servers.signal(), "2");
-  EXPECT_TRUE(eventually([&] { return servers.redis().calls()["blpop"] >= 2; }));
+  EXPECT_TRUE(eventually([&] { return proxies.first().seen("BLPOP") >= 2; }));
   servers.unblock();
   EXPECT_TRUE(waiter.get());
 }
