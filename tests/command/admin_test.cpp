@@ -312,7 +312,7 @@ TEST_F(OperatorCommand, TakesNamesThatBeginWithADash) {
 }
 
 TEST(MonitorLines, AreReadWordByWord) {
-  const auto seen = redis_lock_command::monitored(
+  const auto seen = redis_lock_command::parse_monitor_line(
       R"(1339518083.107412 [3 127.0.0.1:60866] "BLPOP" "a\"b\\ \x00\n" "0.25")");
   ASSERT_TRUE(seen);
   EXPECT_EQ(seen->database, 3);
@@ -320,7 +320,7 @@ TEST(MonitorLines, AreReadWordByWord) {
   EXPECT_THAT(seen->words, ElementsAre("BLPOP", std::string("a\"b\\ \0\n", 7), "0.25"));
   for (const auto* line :
        {"", "OK", "1 [", "1 [0 x", "1 [0 x] \"", "1 [0 x] \"a\\", "1 [0 x] \"a\\x"})
-    (void)redis_lock_command::monitored(line);
+    (void)redis_lock_command::parse_monitor_line(line);
 }
 
 TEST(ClientLines, ShowWhichClientsAreBlocked) {
@@ -362,8 +362,8 @@ TEST_P(WaitersOfScripts, AttemptsDistinguishOneWaiterFromSeveral) {
       redis_lock_command::count_waiters({redis_lock::Endpoint::parse(server.uri())}, why);
   ASSERT_TRUE(waiters) << why;
   using redis_lock::LockKind;
-  const redis_lock_command::Waiters one_each{{{LockKind::lock, "a"}, 1},
-                                             {{LockKind::lock, "b"}, 1}};
+  const redis_lock_command::WaiterCounts one_each{{{LockKind::lock, "a"}, 1},
+                                                  {{LockKind::lock, "b"}, 1}};
   EXPECT_EQ(*waiters, one_each);
 }
 

@@ -30,7 +30,7 @@ namespace {
 using redis_lock::HeldLock;
 using redis_lock::LockKind;
 
-const char* text_of(LockKind kind) {
+const char* kind_name(LockKind kind) {
   switch (kind) {
     case LockKind::lock: break;
     case LockKind::writing: return "writing";
@@ -49,37 +49,38 @@ std::string time_left_text(const std::optional<std::chrono::milliseconds>& time_
 }
 
 /// Formats a value for --json. JSON must be UTF-8, so invalid bytes become U+FFFD.
-std::string text_of(const nlohmann::json& json, int indent) {
+std::string json_text(const nlohmann::json& json, int indent) {
   return json.dump(indent, ' ', true, nlohmann::json::error_handler_t::replace);
 }
-void print(const nlohmann::json& json) { std::cout << text_of(json, 2) << '\n'; }
+void print_json(const nlohmann::json& json) { std::cout << json_text(json, 2) << '\n'; }
 
 using Row = std::vector<std::string>;
 
 /// Formats held locks for `list` and `show`, as table rows or as JSON.
-class Report {
+class LockFormatter {
  public:
-  Report(const Target& target, const Listing& listing)
-      : target_(target), has_waiters_(listing.waiters) {}
+  LockFormatter(const Target& target, const OutputOptions& output)
+      : target_(target), shows_waiters_(output.waiters) {}
 
   [[nodiscard]] Row titles() const {
     Row row{"NAME", "HOLDER", "LEFT", "KIND"};
-    if (has_waiters_) row.emplace_back("WAITERS");
+    if (shows_waiters_) row.emplace_back("WAITERS");
     return row;
   }
   [[nodiscard]] Row row(const HeldLock& lock) {
     Row row{printable(lock.name), printable(lock.owner), time_left_text(lock.time_left),
-            text_of(lock.kind)};
-    if (has_waiters_) row.push_back(waiting_text(lock));
+            kind_name(lock.kind)};
+    if (shows_waiters_) row.push_back(waiter_count_text(lock));
     return row;
   }
-  [[nodiscard]] std::string waiting_text(const HeldLock& lock) {
-    const auto waiting = waiting_for(lock);
+  [[nodiscard]] std::string waiter_count_text(const HeldLock& lock) {
+    const auto waiting = waiter_count(lock);
     return waiting ? std::to_string(*waiting) : "?";
   }
   [[nodiscard]] nlohmann::json json(const HeldLock& lock) {
-    const auto waiting = waiting_for(lock);
-    nlohmann::json json{{"name", lock.name}, {"holder", lock.owner}, {"kind", text_of(lock.kind)}};
+    const auto waiting = waiter_count(lock);
+    nlohmann::json json{
+        {"name", lock.name}, {"holder", lock.owner}, {"kind", kind_name(lock.kind)}};
     json["left_ms"] = lock.time_left ? nlohmann::json(lock.time_left->count()) : nullptr;
     json["waiters"] = waiting ? nlohmann::json(*waiting) : nullptr;
     return json;
@@ -88,8 +89,8 @@ class Report {
  private:
   /// Returns the number of waiters for `lock`, or nothing if it is unknown or was not requested.
   /// The first call counts the waiters of all locks.
-  [[nodiscard]] std::optional<std::size_t> waiting_for(const HeldLock& lock) {
-    if (has_waiters_ && !std::exchange(has_counted_, true)) {
+  [[nodiscard]] std::optional<std::size_t> waiter_count(const HeldLock& lock) {
+    if (shows_waiters_ && !std::exchange(has_counted_, true)) {
       std::string why;
       waiters_ = count_waiters(target_, why);
       if (!waiters_) log_line("how many wait is not known: " + printable(why));
@@ -101,23 +102,24 @@ class Report {
   }
 
   const Target& target_;
-  const bool has_waiters_;
+  const bool shows_waiters_;
   bool has_counted_ = false;
-  std::optional<Waiters> waiters_;
+  std::optional<WaiterCounts> waiters_;
 };
 
 /// Prints rows with aligned columns, for people to read.
-void print_table(const std::vector<Row>& rows) {
+void print_aligned(const std::vector<Row>& rows) {
   std::vector<std::size_t> widths(rows.front().size());
   for (const auto& row : rows) {
     for (std::size_t column = 0; column < row.size(); ++column)
-      widths[column] = std::max(widths[column], width_of(row[column]));
+      widths[column] = std::max(widths[column], terminal_width(row[column]));
   }
   for (const auto& row : rows) {
     std::string line;
     for (std::size_t column = 0; column < row.size(); ++column) {
       line += row[column];
-      if (column + 1 < row.size()) line.append(widths[column] + 2 - width_of(row[column]), ' ');
+      if (column + 1 < row.size())
+        line.append(widths[column] + 2 - terminal_width(row[column]), ' ');
     }
     std::cout << line << '\n';
   }
@@ -125,13 +127,13 @@ void print_table(const std::vector<Row>& rows) {
 
 /// Prints a row with tabs between the columns, for programs to read. printable() has escaped any
 /// tab within a column.
-void print(const Row& row) {
+void print_tab_separated(const Row& row) {
   for (std::size_t column = 0; column < row.size(); ++column)
     std::cout << (column > 0 ? "\t" : "") << row[column];
   std::cout << '\n';
 }
 
-redis_lock::Lock lock_at(const Target& target, const std::string& name) {
+redis_lock::Lock make_lock(const Target& target, const std::string& name) {
   auto options = redis_lock::Options::without_renewal();
   options.key_prefix = target.key_prefix;
   options.signal_prefix = target.signal_prefix;
@@ -140,7 +142,7 @@ redis_lock::Lock lock_at(const Target& target, const std::string& name) {
 
 /// Asks `question` on the terminal, and returns whether the user agrees. Returns nothing if the
 /// standard input is not a terminal.
-std::optional<bool> confirmed(const std::string& question) {
+std::optional<bool> ask_user(const std::string& question) {
   if (::isatty(STDIN_FILENO) == 0) {
     log_line("the standard input is no terminal to ask on: use --yes");
     return std::nullopt;
@@ -153,11 +155,11 @@ std::optional<bool> confirmed(const std::string& question) {
 
 /// Calls `free` if `yes` is true or the user confirms `question`. Returns the exit status.
 template <class Free>
-int free_after(bool yes, const std::string& question, const Free& free) {
+int run_if_confirmed(bool yes, const std::string& question, const Free& free) {
   if (!yes) {
-    const auto answer = confirmed(question);
+    const auto answer = ask_user(question);
     if (!answer) return Status::usage;
-    if (!*answer) return Status::no;
+    if (!*answer) return Status::negative_result;
   }
   return free();
 }
@@ -165,12 +167,12 @@ int free_after(bool yes, const std::string& question, const Free& free) {
 /// Prints rows, of which the first has the titles. They are aligned on a terminal, and separated by
 /// tabs otherwise.
 void print_rows(std::vector<Row> rows) {
-  if (::isatty(STDOUT_FILENO) != 0) return print_table(rows);
-  for (const auto& row : rows) print(row);
+  if (::isatty(STDOUT_FILENO) != 0) return print_aligned(rows);
+  for (const auto& row : rows) print_tab_separated(row);
 }
 
 /// Throws Error if the key of the SharedLock or Semaphore holds a value of another type.
-void fail_if_of_another_type(const Target& target, const std::string& name, LockKind kind) {
+void throw_if_key_has_wrong_type(const Target& target, const std::string& name, LockKind kind) {
   const auto options = redis_lock::Options::without_renewal();
   if (kind == LockKind::permit) {
     (void)redis_lock::Semaphore{target.endpoint, name, 1, options}.available();
@@ -180,26 +182,27 @@ void fail_if_of_another_type(const Target& target, const std::string& name, Lock
 }
 
 /// Shows all holders of a SharedLock or a Semaphore.
-int show_all(const Target& target, const std::string& name, const Listing& listing, LockKind kind) {
+int show_holders(const Target& target, const std::string& name, const OutputOptions& output,
+                 LockKind kind) {
   const auto held = redis_lock::holders(target.endpoint, name, kind);
-  if (held.empty()) fail_if_of_another_type(target, name, kind);
-  Report report{target, listing};
-  if (listing.json) {
+  if (held.empty()) throw_if_key_has_wrong_type(target, name, kind);
+  LockFormatter formatter{target, output};
+  if (output.json) {
     auto json = nlohmann::json::array();
-    for (const auto& holder : held) json.push_back(report.json(holder));
-    print(json);
+    for (const auto& holder : held) json.push_back(formatter.json(holder));
+    print_json(json);
   } else if (held.empty()) {
     std::cout << printable(name) << " is free\n";
   } else {
-    std::vector<Row> rows{report.titles()};
-    for (const auto& holder : held) rows.push_back(report.row(holder));
+    std::vector<Row> rows{formatter.titles()};
+    for (const auto& holder : held) rows.push_back(formatter.row(holder));
     print_rows(std::move(rows));
   }
-  return held.empty() ? Status::no : Status::done;
+  return held.empty() ? Status::negative_result : Status::success;
 }
 
 /// Frees a SharedLock or a Semaphore.
-int reset_all_of(const Target& target, const std::string& name, bool yes, LockKind kind) {
+int reset_holders(const Target& target, const std::string& name, bool yes, LockKind kind) {
   const auto held = redis_lock::holders(target.endpoint, name, kind).size();
   const auto question = "Free \"" + printable(name) + "\" with its " + std::to_string(held) +
                         (held == 1 ? " holder?" : " holders?");
@@ -209,9 +212,9 @@ int reset_all_of(const Target& target, const std::string& name, bool yes, LockKi
                               ? redis_lock::Semaphore{target.endpoint, name, 1, options}.reset()
                               : redis_lock::SharedLock{target.endpoint, name, options}.reset();
     std::cout << printable(name) << (was_held ? " was freed\n" : " is free\n");
-    return was_held ? Status::done : Status::no;
+    return was_held ? Status::success : Status::negative_result;
   };
-  return held == 0 ? free() : free_after(yes, question, free);
+  return held == 0 ? free() : run_if_confirmed(yes, question, free);
 }
 
 /// Returns the marker that `once` has stored for `name`, or nothing if there is none.
@@ -222,100 +225,101 @@ std::optional<Marker> read_marker(const Target& target, const std::string& name)
 
 }  // namespace
 
-int list(const Target& target, const Listing& listing) {
+int list_locks(const Target& target, const OutputOptions& output) {
   auto held = redis_lock::held_locks(target.endpoint, target.key_prefix);
   std::sort(held.begin(), held.end(), [](const HeldLock& one, const HeldLock& other) {
     return std::tie(one.name, one.owner) < std::tie(other.name, other.owner);
   });
-  Report report{target, listing};
-  if (listing.json) {
+  LockFormatter formatter{target, output};
+  if (output.json) {
     const char* separator = "[\n";
     for (const auto& lock : held)
-      std::cout << std::exchange(separator, ",\n") << text_of(report.json(lock), -1);
+      std::cout << std::exchange(separator, ",\n") << json_text(formatter.json(lock), -1);
     std::cout << (held.empty() ? "[]\n" : "\n]\n");
   } else if (held.empty()) {
     write_stderr("no lock is held\n");
   } else {
-    std::vector<Row> rows{report.titles()};
-    for (const auto& lock : held) rows.push_back(report.row(lock));
+    std::vector<Row> rows{formatter.titles()};
+    for (const auto& lock : held) rows.push_back(formatter.row(lock));
     print_rows(std::move(rows));
   }
-  return Status::done;
+  return Status::success;
 }
 
-int show(const Target& target, const std::string& name, const Listing& listing, LockKind kind) {
-  if (kind != LockKind::lock) return show_all(target, name, listing, kind);
+int show_lock(const Target& target, const std::string& name, const OutputOptions& output,
+              LockKind kind) {
+  if (kind != LockKind::lock) return show_holders(target, name, output, kind);
   const auto held = redis_lock::held_lock(target.endpoint, name, target.key_prefix);
   if (!held) {
-    (void)lock_at(target, name).owner();  // fails if there is something else under the key
-    if (listing.json) {
-      print(nullptr);
+    (void)make_lock(target, name).owner();  // fails if there is something else under the key
+    if (output.json) {
+      print_json(nullptr);
     } else {
       std::cout << printable(name) << " is free\n";
     }
-    return Status::no;
+    return Status::negative_result;
   }
-  Report report{target, listing};
-  if (listing.json) {
-    print(report.json(*held));
+  LockFormatter formatter{target, output};
+  if (output.json) {
+    print_json(formatter.json(*held));
   } else {
     std::cout << "name:    " << printable(held->name) << "\nholder:  " << printable(held->owner)
               << "\nleft:    " << time_left_text(held->time_left) << '\n';
-    if (listing.waiters) std::cout << "waiters: " << report.waiting_text(*held) << '\n';
+    if (output.waiters) std::cout << "waiters: " << formatter.waiter_count_text(*held) << '\n';
   }
-  return Status::done;
+  return Status::success;
 }
 
-int reset(const Target& target, const std::string& name, bool yes, LockKind kind) {
-  if (kind != LockKind::lock) return reset_all_of(target, name, yes, kind);
-  auto lock = lock_at(target, name);
+int reset_lock(const Target& target, const std::string& name, bool yes, LockKind kind) {
+  if (kind != LockKind::lock) return reset_holders(target, name, yes, kind);
+  auto lock = make_lock(target, name);
   const auto owner = lock.owner();
   if (!owner) {
     std::cout << printable(name) << " is free\n";
-    return Status::no;
+    return Status::negative_result;
   }
   const auto question =
       "The holder works on until it notices, for up to a third of its lease and the time that it "
       "then takes to end.\nFree \"" +
       printable(name) + "\", which " + printable(*owner) + " holds?";
-  return free_after(yes, question, [&] {
+  return run_if_confirmed(yes, question, [&] {
     if (yes ? lock.reset() : lock.reset(*owner)) {
       std::cout << printable(name) << " was freed\n";
-      return Status::done;
+      return Status::success;
     }
     // The user has agreed to free that holder's lock only, not that of whoever holds it now.
     std::cout << printable(*owner) << " does not hold " << printable(name) << " any more\n";
-    return Status::no;
+    return Status::negative_result;
   });
 }
 
-int show_marker(const Target& target, const std::string& name, const Listing& listing) {
+int show_marker(const Target& target, const std::string& name, const OutputOptions& output) {
   const auto marker = read_marker(target, name);
   if (!marker) {
-    std::cout << (listing.json ? "null" : printable(name) + " has no marker") << '\n';
-    return Status::no;
+    std::cout << (output.json ? "null" : printable(name) + " has no marker") << '\n';
+    return Status::negative_result;
   }
-  if (listing.json) {
+  if (output.json) {
     nlohmann::json json{{"name", name}, {"holder", marker->holder}, {"kind", "once"}};
     json["left_ms"] = marker->time_left ? nlohmann::json(marker->time_left->count()) : nullptr;
-    print(json);
+    print_json(json);
   } else {
     std::cout << "name:      " << printable(name) << "\nstored by: " << printable(marker->holder)
               << "\nleft:      " << time_left_text(marker->time_left) << '\n';
   }
-  return Status::done;
+  return Status::success;
 }
 
 int reset_marker(const Target& target, const std::string& name, bool yes) {
   const auto report = [&](bool was_removed) {
     std::cout << printable(name) << (was_removed ? " may run again\n" : " has no marker\n");
-    return was_removed ? Status::done : Status::no;
+    return was_removed ? Status::success : Status::negative_result;
   };
   const auto marker = read_marker(target, name);
   if (!marker) return report(false);
   const auto question = "Remove the marker of \"" + printable(name) + "\", which " +
                         printable(marker->holder) + " has stored, so that it runs again?";
-  return free_after(yes, question, [&] {
+  return run_if_confirmed(yes, question, [&] {
     return report(redis_lock::Cache{target.endpoint, "once:"}.erase(name));
   });
 }
@@ -323,11 +327,11 @@ int reset_marker(const Target& target, const std::string& name, bool yes) {
 int reset_all(const Target& target, bool yes) {
   const auto question =
       "Free all that `list` shows with the prefix \"" + printable(target.key_prefix) + "\"?";
-  return free_after(yes, question, [&] {
+  return run_if_confirmed(yes, question, [&] {
     const auto freed =
         redis_lock::reset_all(target.endpoint, target.key_prefix, target.signal_prefix);
     std::cout << freed << (freed == 1 ? " lock was freed\n" : " locks were freed\n");
-    return freed > 0 ? Status::done : Status::no;
+    return freed > 0 ? Status::success : Status::negative_result;
   });
 }
 

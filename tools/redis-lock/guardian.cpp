@@ -26,32 +26,32 @@ using Clock = std::chrono::steady_clock;
 
 /// A message from redis-lock to the guardian. `start` is followed by the environment variables,
 /// each terminated by a NUL.
-struct Order {
-  enum class Kind { start, send, end, finish } kind;
-  /// For `send`, the signal.
+struct Request {
+  enum class Kind { start, send_signal, terminate, dismiss } kind;
+  /// For `send_signal`, the signal.
   int value = 0;
-  /// For `end`, the time at which to send KILL, in ticks of the steady clock.
+  /// For `terminate`, the time at which to send KILL, in ticks of the steady clock.
   Clock::rep kill_at = 0;
 };
 
 /// A message from the guardian to redis-lock. The first three kinds reply to `start`. The others
 /// are the events of the same names.
-struct Answer {
+struct Response {
   enum class Kind {
     started,
     failed,
     not_executed,
-    status,
-    stopped,
-    refused,
+    command_ended,
+    command_stopped,
+    signal_refused,
     all_ended,
-    left_over
+    processes_remain
   } kind;
   int value = 0;
   pid_t command = -1;
 };
 
-[[noreturn]] void fail(const char* what) {
+[[noreturn]] void throw_errno(const char* what) {
   throw std::system_error(errno, std::generic_category(), what);
 }
 
@@ -73,12 +73,12 @@ std::vector<char*> environment_with(const std::vector<char*>& variables) {
   return all;
 }
 
-/// The main loop of the guardian process. Executes orders from redis-lock, reaps children, and
+/// The main loop of the guardian process. Executes requests from redis-lock, reaps children, and
 /// reports what happens to the command.
-class Guard {
+class GuardianProcess {
  public:
-  Guard(const Signals& signals, const std::vector<std::string>& command, int socket,
-        std::chrono::milliseconds grace, bool has_terminal, bool single_child)
+  GuardianProcess(const Signals& signals, const std::vector<std::string>& command, int socket,
+                  std::chrono::milliseconds grace, bool has_terminal, bool single_child)
       : signals_(signals),
         command_words_(command),
         socket_(socket),
@@ -101,34 +101,37 @@ class Guard {
       signalfd_siginfo ignored{};
       while (::read(children, &ignored, sizeof ignored) > 0) {
       }
-      reap();
-      if (watched[0].revents != 0) execute_order();
+      reap_children();
+      if (watched[0].revents != 0) execute_request();
     }
   }
 
  private:
-  /// Reads and executes one order. If the socket is closed, terminates the process tree and exits.
-  void execute_order() {
-    std::string bytes(longest_order, '\0');
+  /// Reads and executes one request. If the socket is closed, terminates the process tree and
+  /// exits.
+  void execute_request() {
+    std::string bytes(max_request_size, '\0');
     const auto size = ::recv(socket_, bytes.data(), bytes.size(), 0);
     if (size < 0 && errno == EINTR) return;
-    if (size < static_cast<ssize_t>(sizeof(Order))) {  // redis-lock was killed
-      if (processes_) (void)processes_->end(Clock::now() + grace_, [this] { reap(); });
+    if (size < static_cast<ssize_t>(sizeof(Request))) {  // redis-lock was killed
+      if (processes_)
+        (void)processes_->terminate(Clock::now() + grace_, [this] { reap_children(); });
       ::_exit(0);
     }
-    Order order{};
-    std::memcpy(&order, bytes.data(), sizeof order);
-    switch (order.kind) {
-      case Order::Kind::start:
+    Request request{};
+    std::memcpy(&request, bytes.data(), sizeof request);
+    switch (request.kind) {
+      case Request::Kind::start:
         bytes.resize(static_cast<std::size_t>(size));
-        return start(bytes.substr(sizeof order));
-      case Order::Kind::send: return send(order.value);
-      case Order::Kind::end: {
-        const Clock::time_point kill_at{Clock::duration{order.kill_at}};
-        const bool all_ended = processes_->end(kill_at, [this] { reap(); });
-        return send_answer({all_ended ? Answer::Kind::all_ended : Answer::Kind::left_over});
+        return start(bytes.substr(sizeof request));
+      case Request::Kind::send_signal: return send_signal(request.value);
+      case Request::Kind::terminate: {
+        const Clock::time_point kill_at{Clock::duration{request.kill_at}};
+        const bool all_ended = processes_->terminate(kill_at, [this] { reap_children(); });
+        return send_response(
+            {all_ended ? Response::Kind::all_ended : Response::Kind::processes_remain});
       }
-      case Order::Kind::finish: ::_exit(0);
+      case Request::Kind::dismiss: ::_exit(0);
     }
   }
 
@@ -143,14 +146,15 @@ class Guard {
     const auto envp = environment_with(variables);
     // A pipe through which the child sends its errno if exec() fails.
     std::array<int, 2> report{};
-    if (::pipe2(report.data(), O_CLOEXEC) != 0) return send_answer({Answer::Kind::failed, errno});
+    if (::pipe2(report.data(), O_CLOEXEC) != 0)
+      return send_response({Response::Kind::failed, errno});
     const pid_t guardian = ::getpid();
     const pid_t pid = ::fork();
-    if (pid < 0) return send_answer({Answer::Kind::failed, errno});
+    if (pid < 0) return send_response({Response::Kind::failed, errno});
     if (pid == 0) {
       ::prctl(PR_SET_PDEATHSIG, SIGTERM);
       if (::getppid() != guardian) ::_exit(128 + SIGTERM);
-      signals_.restore();
+      signals_.restore_original_mask();
       ::execvpe(argv[0], argv.data(), envp.data());
       const int error = errno;
       (void)!::write(report[1], &error, sizeof error);
@@ -162,38 +166,38 @@ class Guard {
     ::close(report[0]);
     if (has_failed) {
       ::waitpid(pid, nullptr, 0);
-      return send_answer({Answer::Kind::not_executed, error});
+      return send_response({Response::Kind::not_executed, error});
     }
     command_ = pid;
     processes_.emplace(pid);
-    send_answer({Answer::Kind::started, 0, pid});
+    send_response({Response::Kind::started, 0, pid});
   }
 
-  void send(int signal) {
-    if (processes_ && !processes_->pass_on(signal, signals_command_only_))
-      send_answer({Answer::Kind::refused, signal});
+  void send_signal(int signal) {
+    if (processes_ && !processes_->forward_signal(signal, signals_command_only_))
+      send_response({Response::Kind::signal_refused, signal});
   }
 
   /// Reaps all children that have ended, and reports if the command has ended or stopped.
-  void reap() {
+  void reap_children() {
     int status = 0;
     for (pid_t pid = 0; (pid = ::waitpid(-1, &status, WNOHANG | WUNTRACED)) > 0;) {
       if (pid != command_) continue;
       if (WIFSTOPPED(status)) {
-        if (has_terminal_) send_answer({Answer::Kind::stopped});
+        if (has_terminal_) send_response({Response::Kind::command_stopped});
         continue;
       }
       command_ = -1;
       processes_->on_command_ended();
-      send_answer({Answer::Kind::status, status});
+      send_response({Response::Kind::command_ended, status});
     }
   }
 
-  void send_answer(const Answer& answer) const {
-    ::send(socket_, &answer, sizeof answer, MSG_NOSIGNAL);
+  void send_response(const Response& response) const {
+    ::send(socket_, &response, sizeof response, MSG_NOSIGNAL);
   }
 
-  static constexpr std::size_t longest_order = std::size_t{1} << 20;
+  static constexpr std::size_t max_request_size = std::size_t{1} << 20;
 
   const Signals& signals_;
   std::vector<std::string> command_words_;
@@ -211,7 +215,8 @@ Guardian::Guardian(const Signals& signals, const std::vector<std::string>& comma
                    std::chrono::milliseconds grace, bool single_child)
     : grace_(grace) {
   std::array<int, 2> ends{};
-  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends.data()) != 0) fail("socketpair");
+  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends.data()) != 0)
+    throw_errno("socketpair");
   ::prctl(PR_SET_CHILD_SUBREAPER, 1);
   const bool on_terminal = has_terminal();
   pid_ = ::fork();
@@ -219,12 +224,12 @@ Guardian::Guardian(const Signals& signals, const std::vector<std::string>& comma
     const int error = errno;
     for (const int end : ends) ::close(end);
     errno = error;
-    fail("fork");
+    throw_errno("fork");
   }
   if (pid_ == 0) {
     ::close(ends[0]);
     if (!on_terminal) ::setpgid(0, 0);
-    Guard{signals, command, ends[1], grace, on_terminal, single_child}.run();
+    GuardianProcess{signals, command, ends[1], grace, on_terminal, single_child}.run();
   }
   ::close(ends[1]);
   socket_ = ends[0];
@@ -236,75 +241,79 @@ Guardian::~Guardian() {
 }
 
 void Guardian::start(const std::vector<std::pair<std::string, std::string>>& variables) {
-  const Order order{Order::Kind::start};
-  std::string bytes(reinterpret_cast<const char*>(&order), sizeof order);
+  const Request request{Request::Kind::start};
+  std::string bytes(reinterpret_cast<const char*>(&request), sizeof request);
   for (const auto& [name, value] : variables) bytes.append(name + '=' + value).push_back('\0');
   if (::send(socket_, bytes.data(), bytes.size(), MSG_NOSIGNAL) < 0) {
     if (errno == EMSGSIZE) throw ExecFailure{E2BIG};
-    fail("starting the command");
+    throw_errno("starting the command");
   }
-  Answer answer{};
+  Response response{};
   ssize_t size = 0;
   do {
-    size = ::recv(socket_, &answer, sizeof answer, 0);
+    size = ::recv(socket_, &response, sizeof response, 0);
   } while (size < 0 && errno == EINTR);
-  if (size != sizeof answer) {
-    (void)take_over();  // the command may have started
+  if (size != sizeof response) {
+    (void)terminate_orphaned_command();  // the command may have started
     errno = ECHILD;
-    fail("starting the command");
+    throw_errno("starting the command");
   }
-  if (answer.kind == Answer::Kind::not_executed) throw ExecFailure{answer.value};
-  if (answer.kind == Answer::Kind::failed) {
-    errno = answer.value;
-    fail("fork");
+  if (response.kind == Response::Kind::not_executed) throw ExecFailure{response.value};
+  if (response.kind == Response::Kind::failed) {
+    errno = response.value;
+    throw_errno("fork");
   }
-  command_ = answer.command;
+  command_ = response.command;
 }
 
-void Guardian::send(int signal) {
-  const Order order{Order::Kind::send, signal};
-  ::send(socket_, &order, sizeof order, MSG_NOSIGNAL);
+void Guardian::send_signal(int signal) {
+  const Request request{Request::Kind::send_signal, signal};
+  ::send(socket_, &request, sizeof request, MSG_NOSIGNAL);
 }
 
-void Guardian::end(Clock::time_point kill_at) {
-  const Order order{Order::Kind::end, 0, kill_at.time_since_epoch().count()};
-  ::send(socket_, &order, sizeof order, MSG_NOSIGNAL);
+void Guardian::terminate_command(Clock::time_point kill_at) {
+  const Request request{Request::Kind::terminate, 0, kill_at.time_since_epoch().count()};
+  ::send(socket_, &request, sizeof request, MSG_NOSIGNAL);
 }
 
-void Guardian::finish() {
-  const Order order{Order::Kind::finish};
-  ::send(socket_, &order, sizeof order, MSG_NOSIGNAL);
+void Guardian::dismiss() {
+  const Request request{Request::Kind::dismiss};
+  ::send(socket_, &request, sizeof request, MSG_NOSIGNAL);
 }
 
 std::optional<Guardian::GuardianEvent> Guardian::next_event() {
   if (socket_ < 0) return std::nullopt;
-  Answer answer{};
-  const auto size = ::recv(socket_, &answer, sizeof answer, MSG_DONTWAIT);
+  Response response{};
+  const auto size = ::recv(socket_, &response, sizeof response, MSG_DONTWAIT);
   if (size < 0) return std::nullopt;
   if (size == 0)
-    return GuardianEvent{take_over() ? GuardianEvent::Kind::killed
-                                     : GuardianEvent::Kind::left_over};
-  switch (answer.kind) {
-    case Answer::Kind::status: return GuardianEvent{GuardianEvent::Kind::status, answer.value};
-    case Answer::Kind::stopped: return GuardianEvent{GuardianEvent::Kind::stopped};
-    case Answer::Kind::refused: return GuardianEvent{GuardianEvent::Kind::refused, answer.value};
-    case Answer::Kind::all_ended: return GuardianEvent{GuardianEvent::Kind::all_ended};
-    case Answer::Kind::left_over: return GuardianEvent{GuardianEvent::Kind::left_over};
-    case Answer::Kind::started:
-    case Answer::Kind::failed:
-    case Answer::Kind::not_executed: break;  // start() has read them
+    return GuardianEvent{terminate_orphaned_command() ? GuardianEvent::Kind::guardian_killed
+                                                      : GuardianEvent::Kind::processes_remain};
+  switch (response.kind) {
+    case Response::Kind::command_ended:
+      return GuardianEvent{GuardianEvent::Kind::command_ended, response.value};
+    case Response::Kind::command_stopped:
+      return GuardianEvent{GuardianEvent::Kind::command_stopped};
+    case Response::Kind::signal_refused:
+      return GuardianEvent{GuardianEvent::Kind::signal_refused, response.value};
+    case Response::Kind::all_ended: return GuardianEvent{GuardianEvent::Kind::all_ended};
+    case Response::Kind::processes_remain:
+      return GuardianEvent{GuardianEvent::Kind::processes_remain};
+    case Response::Kind::started:
+    case Response::Kind::failed:
+    case Response::Kind::not_executed: break;  // start() has read them
   }
   return std::nullopt;
 }
 
-bool Guardian::take_over() {
+bool Guardian::terminate_orphaned_command() {
   ::close(std::exchange(socket_, -1));
   // This process adopts the guardian's children only once the guardian has exited.
   ::waitpid(std::exchange(pid_, -1), nullptr, 0);
-  return ProcessTree{command_}.end(Clock::now() + grace_, [] { reap(); });
+  return ProcessTree{command_}.terminate(Clock::now() + grace_, [] { reap_children(); });
 }
 
-void Guardian::reap() {
+void Guardian::reap_children() {
   while (::waitpid(-1, nullptr, WNOHANG) > 0) {
   }
 }

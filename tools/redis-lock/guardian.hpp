@@ -34,11 +34,11 @@ struct ExecFailure {
 class Guardian {
  public:
   /// Forks the guardian, and so must be called before any thread is started. `grace` is the time
-  /// from TERM to KILL if redis-lock is killed. If `single_child` is true, send() signals only the
-  /// command. Throws std::system_error.
+  /// from TERM to KILL if redis-lock is killed. If `single_child` is true, send_signal() signals
+  /// only the command. Throws std::system_error.
   Guardian(const Signals& signals, const std::vector<std::string>& command,
            std::chrono::milliseconds grace, bool single_child);
-  /// Waits for the guardian to exit. Unless finish() was called, the guardian first terminates the
+  /// Waits for the guardian to exit. Unless dismiss() was called, the guardian first terminates the
   /// command and its descendants.
   ~Guardian();
   Guardian(const Guardian&) = delete;
@@ -52,33 +52,33 @@ class Guardian {
 
   /// Sends a signal to the command. Without a terminal, also sends it to the command's descendants,
   /// unless `single_child` is set or the command handles the signal.
-  void send(int signal);
+  void send_signal(int signal);
   /// Returns whether the command is in the process group of redis-lock, so that signals from the
   /// terminal reach both.
-  [[nodiscard]] bool shares_group() const { return group() == ::getpgrp(); }
+  [[nodiscard]] bool command_shares_our_group() const { return command_group() == ::getpgrp(); }
   /// Returns the process group of the command.
-  [[nodiscard]] pid_t group() const { return ::getpgid(command_); }
+  [[nodiscard]] pid_t command_group() const { return ::getpgid(command_); }
   /// Asks the guardian to send TERM to the command and its descendants, and KILL to those that
   /// remain at `kill_at`. Does not wait: the outcome arrives as an event.
-  void end(std::chrono::steady_clock::time_point kill_at);
+  void terminate_command(std::chrono::steady_clock::time_point kill_at);
   /// Makes the guardian exit, and leaves any remaining descendants of the command running.
-  void finish();
+  void dismiss();
 
   /// Something that has happened to the command or the guardian since start().
   struct GuardianEvent {
     enum class Kind {
       /// The command has ended. `value` is its status from waitpid().
-      status,
+      command_ended,
       /// The command was stopped. Reported only in a session with a terminal.
-      stopped,
+      command_stopped,
       /// This user may not send the signal `value` to the command.
-      refused,
-      /// All processes have ended after end().
+      signal_refused,
+      /// All processes have ended after terminate_command().
       all_ended,
       /// A process could not be signalled, or has not ended. A message has named it.
-      left_over,
+      processes_remain,
       /// The guardian was killed, and the command and its descendants have been terminated.
-      killed
+      guardian_killed
     } kind;
     int value = 0;
   };
@@ -86,14 +86,14 @@ class Guardian {
   /// was killed, first terminates the command and its descendants, which may block.
   [[nodiscard]] std::optional<GuardianEvent> next_event();
   /// Returns a descriptor that is readable when an event is available.
-  [[nodiscard]] int descriptor() const { return socket_; }
+  [[nodiscard]] int event_descriptor() const { return socket_; }
   /// Reaps the children of this process that have ended, including orphans that it has adopted.
-  static void reap();
+  static void reap_children();
 
  private:
   /// Terminates the command and its descendants after the guardian was killed. Returns whether all
   /// of them have ended.
-  [[nodiscard]] bool take_over();
+  [[nodiscard]] bool terminate_orphaned_command();
 
   std::chrono::milliseconds grace_;
   int socket_ = -1;

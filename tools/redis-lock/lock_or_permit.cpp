@@ -34,7 +34,7 @@ using redis_lock::detail::Once;
 using std::chrono::milliseconds;
 
 /// How long to wait for work that must not delay the exit, such as a cancelled wait.
-constexpr milliseconds last_moment{250};
+constexpr milliseconds cleanup_timeout{250};
 
 /// Returns whether waiting may help: Redis is unreachable, or is restarting or failing over.
 [[nodiscard]] bool is_transient(const Error& error) {
@@ -61,33 +61,34 @@ void start_thread(const Function& function) try {
 ///
 /// With --wait, this is a timed call of the library. So the result at the deadline is certain: the
 /// call returns false if Redis has replied that the lock is busy, and throws if it has not replied.
-class Wait {
+class BackgroundWait {
  public:
   /// Starts the wait. With a `deadline`, an outage of Redis is retried until then. Without one, the
   /// library's first error ends the wait.
-  Wait(LockOrPermit turn, const Signals& signals, bool tries_once,
-       const std::optional<Clock::time_point>& deadline)
+  BackgroundWait(LockOrPermit lockable, const Signals& signals, bool tries_once,
+                 const std::optional<Clock::time_point>& deadline)
       : state_(std::make_shared<State>()) {
     // If the thread takes too long to end, it is abandoned. So `signals` must live until the
     // process exits.
-    start_thread([state = state_, turn = std::move(turn), &signals, tries_once, deadline] {
-      state->get(turn, tries_once, deadline);
+    start_thread([state = state_, lockable = std::move(lockable), &signals, tries_once, deadline] {
+      state->attempt_with_retries(lockable, tries_once, deadline);
       const std::lock_guard guard{state->mutex};
-      state->is_over = true;
+      state->has_finished = true;
       state->changed.notify_all();
       signals.wake_main();
     });
   }
 
-  [[nodiscard]] bool is_over() const {
+  [[nodiscard]] bool has_finished() const {
     const std::lock_guard guard{state_->mutex};
-    return state_->is_over;
+    return state_->has_finished;
   }
   /// Cancels the wait, and waits briefly for it to end. Returns false if it has not ended yet.
   [[nodiscard]] bool stop() {
     state_->stop.request_stop();
     std::unique_lock guard{state_->mutex};
-    return state_->changed.wait_for(guard, last_moment, [this] { return state_->is_over; });
+    return state_->changed.wait_for(guard, cleanup_timeout,
+                                    [this] { return state_->has_finished; });
   }
   /// Returns whether the finished wait has acquired the lock. Rethrows its exception if it failed.
   [[nodiscard]] bool acquired() const {
@@ -96,25 +97,25 @@ class Wait {
   }
   /// Returns whether the finished wait found that the command of `once` has already run in this
   /// period.
-  [[nodiscard]] bool found_done() const { return state_->is_done; }
+  [[nodiscard]] bool found_marker() const { return state_->found_marker; }
 
  private:
   struct State {
     std::mutex mutex;
     std::condition_variable_any changed;
     std::stop_source stop;
-    bool is_over = false, acquired = false, is_done = false;
+    bool has_finished = false, acquired = false, found_marker = false;
     std::exception_ptr error;
 
     /// The body of the thread. Repeats attempt() during an outage, and stores the result or the
     /// error.
-    void get(const LockOrPermit& turn, bool tries_once,
-             const std::optional<Clock::time_point>& deadline) {
+    void attempt_with_retries(const LockOrPermit& lockable, bool tries_once,
+                              const std::optional<Clock::time_point>& deadline) {
       redis_lock::detail::Cancellation cancellation;
       const std::stop_callback on_stop{stop.get_token(), [&] { cancellation.request(); }};
       for (;;) {
         try {
-          attempt(turn, tries_once ? milliseconds::zero() : time_left(deadline), cancellation);
+          attempt(lockable, tries_once ? milliseconds::zero() : time_left(deadline), cancellation);
           error = nullptr;
           return;
         } catch (const Error& failure) {
@@ -133,18 +134,18 @@ class Wait {
     }
 
     /// Waits for at most `limit`. If that is zero, tries once, and reconnects for retry_for.
-    void attempt(const LockOrPermit& turn, milliseconds limit,
+    void attempt(const LockOrPermit& lockable, milliseconds limit,
                  redis_lock::detail::Cancellation& cancellation) {
-      if (turn.once) {
-        const auto whose = turn.once->await_turn(limit, &cancellation);
+      if (lockable.once) {
+        const auto whose = lockable.once->await_turn(limit, &cancellation);
         acquired = whose == Once::Turn::ours;
-        is_done = whose == Once::Turn::done;
+        found_marker = whose == Once::Turn::done;
       } else if (limit == milliseconds::zero()) {
-        acquired = turn.with([](auto& lock) { return lock.try_lock(); });
-      } else if (turn.permit) {
-        acquired = turn.permit->wait_for(limit, cancellation);
+        acquired = lockable.visit([](auto& lock) { return lock.try_lock(); });
+      } else if (lockable.permit) {
+        acquired = lockable.permit->try_lock_unless_cancelled(limit, cancellation);
       } else {
-        acquired = turn.lock->wait_for(limit, cancellation);
+        acquired = lockable.lock->try_lock_unless_cancelled(limit, cancellation);
       }
     }
   };
@@ -161,8 +162,8 @@ std::string holder_text(const redis_lock::HeldLock& held) {
 
 /// Returns a Client that gives up quickly, for requests that only improve a message.
 redis_lock::Client impatient_client(redis_lock::Endpoint endpoint) {
-  endpoint.connect_timeout = std::min(endpoint.connect_timeout, last_moment);
-  endpoint.command_timeout = std::min(endpoint.command_timeout, last_moment);
+  endpoint.connect_timeout = std::min(endpoint.connect_timeout, cleanup_timeout);
+  endpoint.command_timeout = std::min(endpoint.command_timeout, cleanup_timeout);
   endpoint.retry_for = milliseconds::zero();
   return endpoint;
 }
@@ -172,7 +173,7 @@ std::vector<redis_lock::HeldLock> read_holders(const redis_lock::Client& client,
                                                const Target& target, const RunOptions& run) {
   if (run.slots > 0) return redis_lock::holders(client, run.name, redis_lock::LockKind::permit);
   const auto held =
-      redis_lock::held_lock(client, (run.once_in ? "once:" : "") + run.name, target.key_prefix);
+      redis_lock::held_lock(client, (run.once_period ? "once:" : "") + run.name, target.key_prefix);
   return held ? std::vector{*held} : std::vector<redis_lock::HeldLock>{};
 }
 
@@ -210,24 +211,24 @@ std::string busy_text(const Target& target, const RunOptions& run) try {
 }
 
 /// Reports that another process held the lock for the whole wait. Returns the exit result.
-ExitResult conflict(const Target& target, const RunOptions& run) {
+ExitResult report_conflict(const Target& target, const RunOptions& run) {
   // If the user has chosen status 0 for a conflict, print nothing, because cron would send a mail.
-  if (run.verbose || (!run.only_tries && run.conflict_status != Status::done))
+  if (run.verbose || (!run.no_wait && run.conflict_status != Status::success))
     log_line('"' + printable(run.name) + '"' + busy_text(target, run));
   return {run.conflict_status};
 }
 
 /// Reports why `once` skips its command: with --verbose, or if the marker outlasts --every, because
 /// it was stored with a longer period. Returns the exit result.
-ExitResult skip(InspectableOnce& once, const RunOptions& run) {
-  const bool has_period = *run.once_in != redis_lock::no_expiry;
+ExitResult report_skip(InspectableOnce& once, const RunOptions& run) {
+  const bool has_period = *run.once_period != redis_lock::no_expiry;
   std::optional<Marker> marker;
   try {
     if (run.verbose || has_period) marker = once.read_marker(milliseconds::zero());
   } catch (const Error&) {  // the command is skipped all the same
   }
   const bool outlasts_period =
-      marker && marker->time_left.value_or(redis_lock::no_expiry) > *run.once_in;
+      marker && marker->time_left.value_or(redis_lock::no_expiry) > *run.once_period;
   if (!run.verbose && !outlasts_period) return {};
   auto text = '"' + printable(run.name) + "\" is skipped, because it has already run";
   if (marker) {
@@ -245,8 +246,8 @@ bool ends_wait(const signalfd_siginfo& signal) {
   const int number = static_cast<int>(signal.ssi_signo);
   if (is_ignored(number)) return false;
   switch (number) {
-    case SIGTSTP: raise_by_default(SIGTSTP); return false;
-    case SIGCHLD: Guardian::reap(); return false;
+    case SIGTSTP: raise_with_default_action(SIGTSTP); return false;
+    case SIGCHLD: Guardian::reap_children(); return false;
     case SIGWINCH:
     case SIGCONT:
     case SIGURG: return false;
@@ -255,8 +256,8 @@ bool ends_wait(const signalfd_siginfo& signal) {
 }
 
 /// Reads pending signals, and returns the first one that ends the wait, or nothing if none does.
-std::optional<int> end_by_signal(const Signals& signals) {
-  while (const auto signal = signals.take()) {
+std::optional<int> next_signal_that_ends_wait(const Signals& signals) {
+  while (const auto signal = signals.next_pending()) {
     if (ends_wait(*signal)) return static_cast<int>(signal->ssi_signo);
   }
   return std::nullopt;
@@ -264,8 +265,8 @@ std::optional<int> end_by_signal(const Signals& signals) {
 
 }  // namespace
 
-std::error_code unlock(const LockOrPermit& turn, const RunOptions& run, bool has_run) {
-  return turn.with([&](auto& lock) {
+std::error_code unlock(const LockOrPermit& lockable, const RunOptions& run, bool has_run) {
+  return lockable.visit([&](auto& lock) {
     std::error_code error;
     lock.unlock(error);
     if (has_run || run.at_least.count() == 0) return error;
@@ -277,29 +278,29 @@ std::error_code unlock(const LockOrPermit& turn, const RunOptions& run, bool has
   });
 }
 
-void abandon_wait(LockOrPermit turn) {
+void abandon_wait(LockOrPermit lockable) {
   const auto left = std::make_shared<std::promise<void>>();
-  start_thread([left, turn = std::make_shared<LockOrPermit>(std::move(turn))] {
-    *turn = {};
+  start_thread([left, lockable = std::make_shared<LockOrPermit>(std::move(lockable))] {
+    *lockable = {};
     left->set_value();
   });
-  (void)left->get_future().wait_for(last_moment);
+  (void)left->get_future().wait_for(cleanup_timeout);
 }
 
-std::optional<ExitResult> acquire(const LockOrPermit& turn, const Target& target,
+std::optional<ExitResult> acquire(const LockOrPermit& lockable, const Target& target,
                                   const RunOptions& run, const Signals& signals) {
   const auto free = [&](int signal) {
-    (void)unlock(turn, run, false);
+    (void)unlock(lockable, run, false);
     return ExitResult{0, signal};
   };
-  const bool tries_once = run.wait && run.wait->count() == 0;
+  const bool tries_once = run.max_wait && run.max_wait->count() == 0;
   std::optional<Clock::time_point> deadline;
-  if (run.wait && !tries_once) deadline = Clock::now() + *run.wait;
+  if (run.max_wait && !tries_once) deadline = Clock::now() + *run.max_wait;
   std::optional<HolderLog> holder_log;
   if (run.verbose && !tries_once) holder_log.emplace(target, run).print_if_changed();
-  Wait wait{turn, signals, tries_once, deadline};
-  while (!wait.is_over()) {
-    if (const auto signal = end_by_signal(signals)) {
+  BackgroundWait wait{lockable, signals, tries_once, deadline};
+  while (!wait.has_finished()) {
+    if (const auto signal = next_signal_that_ends_wait(signals)) {
       // If the wait does not end in time, Redis may still grant its attempt. That lease then
       // expires.
       if (wait.stop() && wait.acquired()) return free(*signal);
@@ -310,8 +311,9 @@ std::optional<ExitResult> acquire(const LockOrPermit& turn, const Target& target
     signals.wait(holder_log ? std::optional{poll_at} : std::nullopt);
     if (holder_log && Clock::now() >= poll_at) holder_log->print_if_changed();
   }
-  if (!wait.acquired()) return wait.found_done() ? skip(*turn.once, run) : conflict(target, run);
-  if (const auto signal = end_by_signal(signals)) return free(*signal);
+  if (!wait.acquired())
+    return wait.found_marker() ? report_skip(*lockable.once, run) : report_conflict(target, run);
+  if (const auto signal = next_signal_that_ends_wait(signals)) return free(*signal);
   return std::nullopt;
 }
 

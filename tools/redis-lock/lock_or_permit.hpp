@@ -27,8 +27,8 @@ class Cancellable : public Base {
   using Base::Base;
 
   /// Waits like try_lock_for(), but returns false as soon as `cancellation` is requested.
-  [[nodiscard]] bool wait_for(std::chrono::milliseconds limit,
-                              redis_lock::detail::Cancellation& cancellation) {
+  [[nodiscard]] bool try_lock_unless_cancelled(std::chrono::milliseconds limit,
+                                               redis_lock::detail::Cancellation& cancellation) {
     const auto deadline = redis_lock::detail::after(redis_lock::detail::Clock::now(), limit);
     return this->state().acquire("lock", deadline, deadline, &cancellation);
   }
@@ -47,32 +47,32 @@ struct LockOrPermit {
   }
   /// Calls `use` with the lock or the permit.
   template <class Use>
-  auto with(const Use& use) const {
+  auto visit(const Use& use) const {
     return permit ? use(*permit) : use(as_lock());
   }
   [[nodiscard]] bool is_owned() const {
-    return with([](const auto& each) { return each.owns_lock(); });
+    return visit([](const auto& each) { return each.owns_lock(); });
   }
   [[nodiscard]] Signals::Clock::time_point expires_at() const {
-    return with([](const auto& each) { return each.expires_at(); });
+    return visit([](const auto& each) { return each.expires_at(); });
   }
   [[nodiscard]] std::string id() const {
-    return with([](const auto& each) { return each.id(); });
+    return visit([](const auto& each) { return each.id(); });
   }
 };
 
 /// Waits for the lock or the permit. Returns nothing if it was acquired. Otherwise returns how
 /// redis-lock must exit: the lock was busy, a signal ended the wait, or the command of `once` has
 /// already run. Throws redis_lock::Error if Redis fails.
-[[nodiscard]] std::optional<ExitResult> acquire(const LockOrPermit& turn, const Target& target,
+[[nodiscard]] std::optional<ExitResult> acquire(const LockOrPermit& lockable, const Target& target,
                                                 const RunOptions& run, const Signals& signals);
 
 /// Destroys the lock object after a wait that has ended without the lock, so that any pending
 /// release is sent. Waits only briefly for that, because the server may be unresponsive.
-void abandon_wait(LockOrPermit turn);
+void abandon_wait(LockOrPermit lockable);
 
 /// Releases the lock or the permit, and returns the error of the release, if any. If `has_run` is
 /// false, no command was started, and --at-least does not keep the lock.
-std::error_code unlock(const LockOrPermit& turn, const RunOptions& run, bool has_run);
+std::error_code unlock(const LockOrPermit& lockable, const RunOptions& run, bool has_run);
 
 }  // namespace redis_lock_command

@@ -41,8 +41,8 @@ using std::chrono::milliseconds;
 
 /// Adds an option that takes a duration, and passes its value to `set`. A bare number means
 /// seconds.
-CLI::Option* add_duration(CLI::App& app, const std::string& names, const std::string& text,
-                          const std::function<void(milliseconds)>& set) {
+CLI::Option* add_duration_option(CLI::App& app, const std::string& names, const std::string& text,
+                                 const std::function<void(milliseconds)>& set) {
   return app
       .add_option_function<std::string>(
           names,
@@ -59,14 +59,14 @@ CLI::Option* add_duration(CLI::App& app, const std::string& names, const std::st
 }
 
 /// Adds a flag for behaviour that has become the default. It is accepted, but hidden from --help.
-void add_old_flag(CLI::App& app, const std::string& name) { app.add_flag(name)->group(""); }
+void add_obsolete_flag(CLI::App& app, const std::string& name) { app.add_flag(name)->group(""); }
 
 /// The values of --uri and --uri-file. Each is empty if the option is not given.
 struct UriSource {
   std::string uri, file;
 };
 
-void add_target(CLI::App& app, Target& target, UriSource& source) {
+void add_server_options(CLI::App& app, Target& target, UriSource& source) {
   auto* const uri =
       app.add_option("--uri", source.uri,
                      "Where Redis is: redis://[user[:password]@]host[:port][/db], rediss://..., "
@@ -88,16 +88,16 @@ void add_target(CLI::App& app, Target& target, UriSource& source) {
       ->type_name("PREFIX");
 }
 
-void add_listing(CLI::App& app, Listing& listing) {
-  app.add_flag("--json", listing.json, "Print JSON");
-  app.add_flag("--waiters", listing.waiters,
+void add_output_options(CLI::App& app, OutputOptions& output) {
+  app.add_flag("--json", output.json, "Print JSON");
+  app.add_flag("--waiters", output.waiters,
                "Count the waiters: may change their order, and watch the server with MONITOR for "
                "up to 3.4 s");
-  add_old_flag(app, "--no-waiters");
+  add_obsolete_flag(app, "--no-waiters");
 }
 
 /// Adds the flags that say what NAME refers to. Returns --once, which sets `is_marker`.
-CLI::Option* add_kind(CLI::App& app, LockKind& kind, bool& is_marker) {
+CLI::Option* add_kind_flags(CLI::App& app, LockKind& kind, bool& is_marker) {
   const auto set = [&kind](LockKind to) { return [&kind, to](std::int64_t) { kind = to; }; };
   auto* const shared =
       app.add_flag_function("--shared", set(LockKind::reading), "NAME is that of a SharedLock");
@@ -108,21 +108,21 @@ CLI::Option* add_kind(CLI::App& app, LockKind& kind, bool& is_marker) {
 }
 
 /// Adds the options that `run` and `once` share.
-void add_running(CLI::App& app, RunOptions& run) {
+void add_run_options(CLI::App& app, RunOptions& run) {
   auto* const wait =
-      add_duration(app, "-w,--wait", "Give up after that long (default: wait for ever)",
-                   [&](milliseconds time) { run.wait = time; });
-  app.add_flag("-n,--no-wait", run.only_tries,
+      add_duration_option(app, "-w,--wait", "Give up after that long (default: wait for ever)",
+                          [&](milliseconds time) { run.max_wait = time; });
+  app.add_flag("-n,--no-wait", run.no_wait,
                "Do not wait, and print nothing if another holder has the lock")
       ->excludes(wait);
-  add_duration(
+  add_duration_option(
       app, "--expire",
       "The lease, renewed while the command runs: how long the lock outlives a machine that dies "
       "(default 30s)",
       [&](milliseconds time) { run.expire = time; });
-  add_duration(app, "--grace",
-               "Time from TERM to KILL for a command whose lock is lost (default 10s)",
-               [&](milliseconds time) { run.grace = time; });
+  add_duration_option(app, "--grace",
+                      "Time from TERM to KILL for a command whose lock is lost (default 10s)",
+                      [&](milliseconds time) { run.grace = time; });
   auto* const fencing =
       app.add_flag("--fencing", run.fencing, "Take a fencing token, exported as REDIS_LOCK_FENCE");
   app.add_option("--fence-prefix", run.fence_prefix,
@@ -131,7 +131,7 @@ void add_running(CLI::App& app, RunOptions& run) {
       ->capture_default_str()
       ->type_name("PREFIX");
   app.add_flag("--hide-url", run.hides_url, "Remove REDIS_URL from the environment of the command");
-  add_old_flag(app, "--pass-url");
+  add_obsolete_flag(app, "--pass-url");
   app.add_flag(
       "--single-child", run.single_child,
       "Pass signals to the command alone, and not to what it has started; when it has ended, "
@@ -147,7 +147,7 @@ void add_running(CLI::App& app, RunOptions& run) {
 }
 
 /// Overwrites the value of --uri in argv, so that `ps` does not show a password.
-void hide_uri(char** argv, char** end) {
+void mask_uri_argument(char** argv, char** end) {
   const std::string_view option = "--uri";
   for (char** word = argv; word < end; ++word) {
     const std::string_view text = *word;
@@ -159,9 +159,9 @@ void hide_uri(char** argv, char** end) {
 }
 
 /// Replaces the usage line of --help, because that of CLI11 lacks the part after "--".
-class Usage : public CLI::Formatter {
+class UsageFormatter : public CLI::Formatter {
  public:
-  explicit Usage(std::string text) : text_(std::move(text)) {}
+  explicit UsageFormatter(std::string text) : text_(std::move(text)) {}
   [[nodiscard]] std::string make_usage(const CLI::App* /*app*/,
                                        std::string /*name*/) const override {
     return "Usage: redis-lock " + text_ + "\n";
@@ -172,7 +172,7 @@ class Usage : public CLI::Formatter {
 };
 
 /// Returns the edit (Levenshtein) distance between two strings.
-std::size_t distance(std::string_view one, std::string_view other) {
+std::size_t edit_distance(std::string_view one, std::string_view other) {
   std::vector<std::size_t> row(other.size() + 1);
   std::iota(row.begin(), row.end(), std::size_t{0});
   for (std::size_t i = 0; i < one.size(); ++i) {
@@ -185,7 +185,7 @@ std::size_t distance(std::string_view one, std::string_view other) {
   return row.back();
 }
 
-constexpr const char* statuses =
+constexpr const char* exit_status_help =
     R"(Exit status of run and once: the command's; 128+n if signal n ended it; 1 (see -E) if
 another holder had the lock; 64 bad usage; 69 Redis cannot be reached, or refuses a command;
 71 the system failed; 74 the output could not be written; 75 the lock was lost while the command ran;
@@ -196,20 +196,20 @@ Of both with --once: 0 there was a marker, 1 there was none.)";
 
 /// Throws CLI::ParseError if the first word is neither an option nor a subcommand. The message
 /// suggests similar subcommands.
-void check_subcommand(const std::vector<std::string>& words) {
+void refuse_unknown_subcommand(const std::vector<std::string>& words) {
   if (words.empty() || words.front().compare(0, 1, "-") == 0) return;
   const std::vector<std::string> known{"run", "once", "list", "show", "reset"};
   const auto& given = words.front();
   if (std::find(known.begin(), known.end(), given) != known.end()) return;
   auto text = '"' + printable(given) + "\" is no subcommand";
   for (const auto& one : known) {
-    if (distance(given, one) <= 2) text += ": do you mean \"" + one + "\"?";
+    if (edit_distance(given, one) <= 2) text += ": do you mean \"" + one + "\"?";
   }
   throw CLI::ParseError(text, CLI::ExitCodes::ExtrasError);
 }
 
 /// Throws CLI::ParseError if `word`, an unrecognised argument before "--", looks like an option.
-void check_option(const std::string& word, const std::string& subcommand) {
+void refuse_unknown_option(const std::string& word, const std::string& subcommand) {
   if (word.compare(0, 1, "-") != 0) return;
   auto text = '"' + printable(word) + "\" is no option of " + subcommand;
   if (word == "-c")
@@ -234,7 +234,7 @@ int dispatch(int argc, char** argv) {
   std::vector<std::string> rest(std::min(separator + 1, end), end);
 
   Target target;
-  Listing listing;
+  OutputOptions output;
   RunOptions run;
   UriSource source;
   std::string name;
@@ -245,16 +245,16 @@ int dispatch(int argc, char** argv) {
       "Locks shared by many machines, in Redis: run a command while holding one, or see who holds "
       "one.",
       "redis-lock"};
-  app.footer(statuses);
+  app.footer(exit_status_help);
   app.set_version_flag("--version", "redis-lock " + std::to_string(REDIS_LOCK_VERSION_MAJOR) + '.' +
                                         std::to_string(REDIS_LOCK_VERSION_MINOR) + '.' +
                                         std::to_string(REDIS_LOCK_VERSION_PATCH));
   app.require_subcommand(1);
 
   auto& run_command = *app.add_subcommand("run", "Run a command while holding the lock");
-  run_command.formatter(std::make_shared<Usage>("run [OPTIONS] NAME -- COMMAND [ARG...]"));
-  add_running(run_command, run);
-  add_duration(
+  run_command.formatter(std::make_shared<UsageFormatter>("run [OPTIONS] NAME -- COMMAND [ARG...]"));
+  add_run_options(run_command, run);
+  add_duration_option(
       run_command, "--at-least",
       "Keep the lock for at least that time after it was acquired, even if the command ends "
       "earlier (default 0)",
@@ -267,46 +267,48 @@ int dispatch(int argc, char** argv) {
       ->excludes("--fencing")
       ->type_name("N");
   run_command.footer("COMMAND finds REDIS_LOCK_NAME and REDIS_LOCK_ID in its environment.\n\n" +
-                     std::string(statuses));
-  add_target(run_command, target, source);
+                     std::string(exit_status_help));
+  add_server_options(run_command, target, source);
 
   auto& once_command = *app.add_subcommand(
       "once", "Run a command unless it has run with status 0 in this period, on any machine");
-  once_command.formatter(std::make_shared<Usage>("once [OPTIONS] NAME -- COMMAND [ARG...]"));
-  add_duration(once_command, "--every",
-               "The period, counted from the end of the command: less than the time between two "
-               "starts minus the longest run (default: for ever)",
-               [&](milliseconds time) {
-                 if (time <= time.zero()) throw CLI::ValidationError("--every", "must be positive");
-                 period = time;
-               });
-  add_running(once_command, run);
+  once_command.formatter(
+      std::make_shared<UsageFormatter>("once [OPTIONS] NAME -- COMMAND [ARG...]"));
+  add_duration_option(
+      once_command, "--every",
+      "The period, counted from the end of the command: less than the time between two "
+      "starts minus the longest run (default: for ever)",
+      [&](milliseconds time) {
+        if (time <= time.zero()) throw CLI::ValidationError("--every", "must be positive");
+        period = time;
+      });
+  add_run_options(once_command, run);
   once_command.footer(
       "--key-prefix does not cover the marker, the key once:NAME that records a success. To keep\n"
       "environments apart, put ?namespace=... into the URI.\n\n" +
       run_command.get_footer());
-  add_target(once_command, target, source);
+  add_server_options(once_command, target, source);
 
   auto& list_command = *app.add_subcommand("list", "List the locks that are held");
-  list_command.formatter(std::make_shared<Usage>("list [OPTIONS]"));
-  add_listing(list_command, listing);
-  add_target(list_command, target, source);
+  list_command.formatter(std::make_shared<UsageFormatter>("list [OPTIONS]"));
+  add_output_options(list_command, output);
+  add_server_options(list_command, target, source);
 
   auto& show_command = *app.add_subcommand("show", "Show who holds a lock");
-  show_command.formatter(std::make_shared<Usage>("show [OPTIONS] NAME"));
+  show_command.formatter(std::make_shared<UsageFormatter>("show [OPTIONS] NAME"));
   show_command.add_option("NAME", name, "The lock's name");
-  add_listing(show_command, listing);
-  add_kind(show_command, kind, is_marker)->excludes("--waiters");
-  add_target(show_command, target, source);
+  add_output_options(show_command, output);
+  add_kind_flags(show_command, kind, is_marker)->excludes("--waiters");
+  add_server_options(show_command, target, source);
 
   auto& reset_command = *app.add_subcommand(
       "reset", "Free a lock whatever its holder: for clearing up, it breaks mutual exclusion");
-  reset_command.formatter(std::make_shared<Usage>("reset [OPTIONS] (NAME | --all)"));
+  reset_command.formatter(std::make_shared<UsageFormatter>("reset [OPTIONS] (NAME | --all)"));
   auto* const all_flag = reset_command.add_flag("--all", all, "All that list shows");
   reset_command.add_option("NAME", name, "The lock's name")->excludes(all_flag);
   reset_command.add_flag("--yes", yes, "Do not ask");
-  add_kind(reset_command, kind, is_marker)->excludes(all_flag);
-  add_target(reset_command, target, source);
+  add_kind_flags(reset_command, kind, is_marker)->excludes(all_flag);
+  add_server_options(reset_command, target, source);
 
   const auto runs = [&] { return run_command.parsed() || once_command.parsed(); };
   // A name that begins with "-" must come after "--".
@@ -317,7 +319,7 @@ int dispatch(int argc, char** argv) {
     return true;
   };
   try {
-    check_subcommand(words);
+    refuse_unknown_subcommand(words);
     // CLI11 expects the words in reverse order.
     app.parse(std::vector<std::string>{words.rbegin(), words.rend()});
     if (runs()) {
@@ -325,7 +327,7 @@ int dispatch(int argc, char** argv) {
       const bool is_name_taken = take_name(runner, run.name);
       if (is_name_taken && !rest.empty() && rest.front() == "--") rest.erase(rest.begin());
       const auto extra = runner.remaining();
-      if (!extra.empty()) check_option(extra.front(), runner.get_name());
+      if (!extra.empty()) refuse_unknown_option(extra.front(), runner.get_name());
       if (!extra.empty() || rest.empty()) {
         throw CLI::RequiredError("\"--\" and the command behind it, as in: redis-lock " +
                                  runner.get_name() + " NAME -- " +
@@ -338,29 +340,29 @@ int dispatch(int argc, char** argv) {
       if (show_command.parsed() && name.empty()) throw CLI::RequiredError("NAME");
       if (reset_command.parsed() && !all && name.empty()) throw CLI::RequiredError("NAME or --all");
     }
-    target.endpoint = find_server(source.uri, source.file);
+    target.endpoint = choose_endpoint(source.uri, source.file);
   } catch (const CLI::ParseError& error) {
     std::ostringstream help, complaint;
     const bool is_help = app.exit(error, help, complaint) == 0;
     std::cout << help.str();
     write_stderr(complaint.str());
-    return is_help ? Status::done : Status::usage;
+    return is_help ? Status::success : Status::usage;
   }
-  hide_uri(argv, separator);
+  mask_uri_argument(argv, separator);
   try {
     if (runs()) {
       run.command = rest;
-      if (once_command.parsed()) run.once_in = period;
-      if (run.only_tries) run.wait = milliseconds::zero();
+      if (once_command.parsed()) run.once_period = period;
+      if (run.no_wait) run.max_wait = milliseconds::zero();
       const auto how = redis_lock_command::run(target, run);
       if (how.signal != 0) raise_and_exit(how.signal);
       return how.status;
     }
-    if (list_command.parsed()) return list(target, listing);
+    if (list_command.parsed()) return list_locks(target, output);
     if (show_command.parsed())
-      return is_marker ? show_marker(target, name, listing) : show(target, name, listing, kind);
+      return is_marker ? show_marker(target, name, output) : show_lock(target, name, output, kind);
     if (is_marker) return reset_marker(target, name, yes);
-    return all ? reset_all(target, yes) : reset(target, name, yes, kind);
+    return all ? reset_all(target, yes) : reset_lock(target, name, yes, kind);
   } catch (const redis_lock::Error& error) {
     log_line(printable(error_text(error)));
     if (error.code() == redis_lock::errc::authentication_failed &&
@@ -378,7 +380,7 @@ int main(int argc, char** argv) {
   using namespace redis_lock_command;
   open_standard_descriptors();
   std::setlocale(LC_CTYPE, "");
-  int status = Status::done;
+  int status = Status::success;
   try {
     status = dispatch(argc, argv);
   } catch (const std::invalid_argument& error) {
@@ -388,6 +390,6 @@ int main(int argc, char** argv) {
     log_line(printable(error_text(error)));
     status = Status::system_failed;
   }
-  if (!flush_output() && status == Status::done) status = Status::no_output;
+  if (!flush_output() && status == Status::success) status = Status::output_failed;
   std::_Exit(status);
 }

@@ -62,25 +62,25 @@ bool is_control(std::uint32_t code) {
 class WriteSignalsBlock {
  public:
   WriteSignalsBlock() {
-    ::sigemptyset(&pipe_);
-    ::sigaddset(&pipe_, SIGPIPE);
-    auto both = pipe_;
+    ::sigemptyset(&sigpipe_set_);
+    ::sigaddset(&sigpipe_set_, SIGPIPE);
+    auto both = sigpipe_set_;
     ::sigaddset(&both, SIGTTOU);
     sigset_t pending;
     ::sigpending(&pending);
     was_pending_ = ::sigismember(&pending, SIGPIPE) == 1;
-    ::pthread_sigmask(SIG_BLOCK, &both, &before_);
+    ::pthread_sigmask(SIG_BLOCK, &both, &original_mask_);
   }
   ~WriteSignalsBlock() {
     const timespec now{};
-    if (!was_pending_) ::sigtimedwait(&pipe_, nullptr, &now);
-    ::pthread_sigmask(SIG_SETMASK, &before_, nullptr);
+    if (!was_pending_) ::sigtimedwait(&sigpipe_set_, nullptr, &now);
+    ::pthread_sigmask(SIG_SETMASK, &original_mask_, nullptr);
   }
   WriteSignalsBlock(const WriteSignalsBlock&) = delete;
   WriteSignalsBlock& operator=(const WriteSignalsBlock&) = delete;
 
  private:
-  sigset_t pipe_{}, before_{};
+  sigset_t sigpipe_set_{}, original_mask_{};
   bool was_pending_ = false;
 };
 
@@ -127,7 +127,7 @@ std::string seconds_text(std::chrono::milliseconds time) {
   return std::to_string(tenths / 10) + '.' + std::to_string(tenths % 10) + " s";
 }
 
-std::size_t width_of(std::string_view text) {
+std::size_t terminal_width(std::string_view text) {
   std::size_t width = 0;
   for (const char c : text) width += (static_cast<unsigned char>(c) & 0xc0) != 0x80;
   return width;

@@ -20,7 +20,7 @@ namespace redis_lock_command {
 [[nodiscard]] std::string seconds_text(std::chrono::milliseconds time);
 
 /// Estimates how many terminal columns a result of printable() takes, by counting its characters.
-[[nodiscard]] std::size_t width_of(std::string_view printable_text);
+[[nodiscard]] std::size_t terminal_width(std::string_view printable_text);
 
 /// Writes to the standard error. Never blocks, stops or kills the process: text that a full pipe or
 /// a stopped or closed terminal does not accept is dropped.

@@ -39,22 +39,22 @@ bool is_termination_signal(int signal) {
   return std::ranges::count(termination_signals, signal) > 0;
 }
 
-std::string path_of(pid_t pid, const char* file) {
+std::string proc_path(pid_t pid, const char* file) {
   return "/proc/" + std::to_string(pid) + '/' + file;
 }
 
 /// Returns the content of /proc/<pid>/<file>. It is empty if the process has gone, or if this user
 /// may not read the file.
-std::string text_of(pid_t pid, const char* file) {
+std::string read_proc_file(pid_t pid, const char* file) {
   std::ostringstream text;
-  text << std::ifstream{path_of(pid, file)}.rdbuf();
+  text << std::ifstream{proc_path(pid, file)}.rdbuf();
   return text.str();
 }
 
 /// Reads /proc/<pid>/stat. Returns nothing if the process has ended.
 std::optional<Process> read_process(pid_t pid) {
   // "pid (any name) state parent group session …": the name may hold anything.
-  const auto text = text_of(pid, "stat");
+  const auto text = read_proc_file(pid, "stat");
   const auto name = text.find('(') + 1, name_end = text.rfind(')');
   if (name_end == text.npos) return std::nullopt;
   Process process{.pid = pid, .name = text.substr(name, name_end - name)};
@@ -68,9 +68,9 @@ std::optional<Process> read_process(pid_t pid) {
 }
 
 /// Returns all live processes in /proc, or none if /proc belongs to another PID namespace.
-std::vector<Process> living() {
+std::vector<Process> live_processes() {
   std::vector<Process> found;
-  if (!ProcessTree::can_be_found()) return found;
+  if (!ProcessTree::is_proc_usable()) return found;
   const std::unique_ptr<DIR, int (*)(DIR*)> folder{::opendir("/proc"), ::closedir};
   while (const dirent* entry = folder ? ::readdir(folder.get()) : nullptr) {
     const auto pid = static_cast<pid_t>(std::strtol(entry->d_name, nullptr, 10));
@@ -80,8 +80,8 @@ std::vector<Process> living() {
 }
 
 /// Returns whether the signal is in a set of /proc/<pid>/status, such as "SigCgt".
-bool has_in(const std::string& set, pid_t pid, int signal) {
-  const auto status = text_of(pid, "status");
+bool is_in_signal_set(const std::string& set, pid_t pid, int signal) {
+  const auto status = read_proc_file(pid, "status");
   const auto line = status.find('\n' + set + ':');
   if (line == status.npos) return false;
   return ((std::strtoull(&status[line + set.size() + 2], nullptr, 16) >> (signal - 1)) & 1) != 0;
@@ -89,23 +89,23 @@ bool has_in(const std::string& set, pid_t pid, int signal) {
 
 bool is_shell(pid_t pid) {
   std::error_code ignored;
-  const auto program = std::filesystem::read_symlink(path_of(pid, "exe"), ignored).filename();
+  const auto program = std::filesystem::read_symlink(proc_path(pid, "exe"), ignored).filename();
   return is_among<std::string>(program, {"sh", "dash", "bash", "ksh93", "mksh", "zsh", "busybox"});
 }
 
 /// Returns whether the process deals with the signal itself: by a handler, a signalfd or sigwait().
-bool handles(pid_t pid, int signal) {
-  const auto catches = [pid](int number) { return has_in("SigCgt", pid, number); };
+bool handles_signal(pid_t pid, int signal) {
+  const auto catches = [pid](int number) { return is_in_signal_set("SigCgt", pid, number); };
   // A shell catches INT for every script, and does not act on it until its running step has ended.
   if (is_shell(pid)) return catches(signal) && (signal != SIGINT || catches(SIGTERM));
   // During sigwait(), the signals that it waits for are not shown as blocked.
-  return catches(signal) || has_in("SigBlk", pid, signal) ||
-         text_of(pid, "wchan").find("sigtimedwait") != std::string::npos;
+  return catches(signal) || is_in_signal_set("SigBlk", pid, signal) ||
+         read_proc_file(pid, "wchan").find("sigtimedwait") != std::string::npos;
 }
 
 /// If `process` is a wrapper that only runs a command and forwards signals to it, returns its
 /// child. Returns null for other processes, and if this user may not signal the child.
-const Process* wrapped_by(const Process& process, const std::vector<Process>& family) {
+const Process* wrapped_child(const Process& process, const std::vector<Process>& family) {
   if (!is_among<std::string>(process.name, {"timeout", "sudo", "su", "runuser"})) return nullptr;
   const auto child = std::find_if(family.begin(), family.end(), [&](const Process& each) {
     return each.parent == process.pid && ::kill(each.pid, 0) == 0;
@@ -114,9 +114,9 @@ const Process* wrapped_by(const Process& process, const std::vector<Process>& fa
 }
 
 /// Returns whether this is a timeout(1) with --kill-after, whose time begins when it gets a signal.
-bool kills_later(const Process& process) {
+bool is_timeout_with_kill_after(const Process& process) {
   if (process.name != "timeout") return false;
-  std::istringstream words{text_of(process.pid, "cmdline")};
+  std::istringstream words{read_proc_file(process.pid, "cmdline")};
   std::string word;
   std::getline(words, word, '\0');
   while (std::getline(words, word, '\0') && word.starts_with('-')) {
@@ -131,7 +131,7 @@ bool kills_later(const Process& process) {
 
 /// Sends a signal through a timeout(1), which sends it to its child, then to its whole group, and
 /// then sends CONT. The child is stopped meanwhile, so that the two signals merge into one.
-void send_through(pid_t timeout, pid_t child, int signal) {
+void signal_through_timeout(pid_t timeout, pid_t child, int signal) {
   const auto wait_until_stopped = [child](bool is_wanted) {
     for (int i = 0; i < 200; ++i, std::this_thread::sleep_for(poll_interval)) {
       const auto process = read_process(child);
@@ -150,13 +150,13 @@ void send_through(pid_t timeout, pid_t child, int signal) {
 
 ProcessTree::ProcessTree(pid_t command) : command_(command), sessions_{::getsid(0), command} {}
 
-bool ProcessTree::can_be_found() {
+bool ProcessTree::is_proc_usable() {
   std::error_code ignored;
   return std::filesystem::read_symlink("/proc/self", ignored) == std::to_string(::getpid());
 }
 
-std::vector<Process> ProcessTree::all() {
-  const auto processes = living();
+std::vector<Process> ProcessTree::find_members() {
+  const auto processes = live_processes();
   std::vector<Process> family;
   const auto add_children = [&](pid_t parent) {
     std::copy_if(processes.begin(), processes.end(), std::back_inserter(family),
@@ -183,65 +183,66 @@ std::vector<Process> ProcessTree::all() {
   return family;
 }
 
-bool ProcessTree::send(const Process& process, const std::vector<Process>& family, int signal) {
+bool ProcessTree::signal_process(const Process& process, const std::vector<Process>& family,
+                                 int signal) {
   if (!is_termination_signal(signal)) return ::kill(process.pid, signal) == 0 || errno != EPERM;
-  if (!has_in("SigIgn", process.pid, signal)) signalled_.insert(process.pid);
-  const bool signals_its_group =
-      process.name == "timeout" && process.group == process.pid && handles(process.pid, signal);
-  const auto* const child = signals_its_group ? wrapped_by(process, family) : nullptr;
+  if (!is_in_signal_set("SigIgn", process.pid, signal)) signalled_.insert(process.pid);
+  const bool signals_its_group = process.name == "timeout" && process.group == process.pid &&
+                                 handles_signal(process.pid, signal);
+  const auto* const child = signals_its_group ? wrapped_child(process, family) : nullptr;
   if (!child) return ::kill(process.pid, signal) == 0 || errno != EPERM;
   for (const auto& each : family) {
-    if (each.group == process.group && !has_in("SigIgn", each.pid, signal))
+    if (each.group == process.group && !is_in_signal_set("SigIgn", each.pid, signal))
       signalled_.insert(each.pid);
   }
-  send_through(process.pid, child->pid, signal);
+  signal_through_timeout(process.pid, child->pid, signal);
   return true;
 }
 
-bool ProcessTree::spread(int signal, std::set<pid_t> spared) {
+bool ProcessTree::signal_all_except(int signal, std::set<pid_t> spared) {
   bool is_allowed = true;
-  const auto family = all();
+  const auto family = find_members();
   for (const auto& process : family) {
     if (spared.contains(process.pid) || spared.contains(process.parent)) {
       spared.insert(process.pid);
-    } else if (!is_termination_signal(signal) || !wrapped_by(process, family) ||
-               kills_later(process)) {
-      if (signal != SIGCONT && handles(process.pid, signal)) spared.insert(process.pid);
-      is_allowed &= send(process, family, signal);
+    } else if (!is_termination_signal(signal) || !wrapped_child(process, family) ||
+               is_timeout_with_kill_after(process)) {
+      if (signal != SIGCONT && handles_signal(process.pid, signal)) spared.insert(process.pid);
+      is_allowed &= signal_process(process, family, signal);
     }
   }
   return is_allowed;
 }
 
-bool ProcessTree::pass_on(int signal, bool to_command_only) {
+bool ProcessTree::forward_signal(int signal, bool to_command_only) {
   if (is_termination_signal(signal)) signalled_.clear();
-  if (!to_command_only) return spread(signal, {});
-  const auto family = all();
+  if (!to_command_only) return signal_all_except(signal, {});
+  const auto family = find_members();
   return std::all_of(family.begin(), family.end(), [&](const Process& process) {
-    return process.pid != command_ || send(process, family, signal);
+    return process.pid != command_ || signal_process(process, family, signal);
   });
 }
 
-bool ProcessTree::end(Clock::time_point kill_at, const std::function<void()>& reap) {
+bool ProcessTree::terminate(Clock::time_point kill_at, const std::function<void()>& reap) {
   const bool is_left_over = command_ <= 0;
-  const auto family = all();
+  const auto family = find_members();
   for (const auto& process : family) {
-    if (!is_left_over && !wrapped_by(process, family)) ::kill(process.pid, SIGTERM);
+    if (!is_left_over && !wrapped_child(process, family)) ::kill(process.pid, SIGTERM);
   }
   // A stopped process must be continued to act on TERM.
-  for (const auto& process : all()) ::kill(process.pid, SIGCONT);
+  for (const auto& process : find_members()) ::kill(process.pid, SIGCONT);
   constexpr milliseconds kill_timeout{200};
   const auto last = std::max(kill_at, Clock::now()) + std::chrono::seconds{2};
   for (;;) {
     reap();
-    if (is_left_over) spread(SIGTERM, signalled_);
-    auto left = all();
+    if (is_left_over) signal_all_except(SIGTERM, signalled_);
+    auto left = find_members();
     // Read again, because a process may get a new parent while /proc is being read.
-    if (left.empty()) left = all();
+    if (left.empty()) left = find_members();
     siginfo_t ignored{};
     // Without /proc, any child of this process counts as a remaining process.
     if (left.empty() &&
-        (can_be_found() || ::waitid(P_ALL, 0, &ignored, WEXITED | WNOHANG | WNOWAIT) != 0)) {
+        (is_proc_usable() || ::waitid(P_ALL, 0, &ignored, WEXITED | WNOHANG | WNOWAIT) != 0)) {
       return true;
     }
     const auto now = Clock::now();

@@ -33,7 +33,7 @@ class ProcessTree {
 
   /// Returns whether /proc belongs to the PID namespace of this process. In a container, it may be
   /// that of the host.
-  [[nodiscard]] static bool can_be_found();
+  [[nodiscard]] static bool is_proc_usable();
 
   /// Records that the command has been reaped, so that its pid may now belong to another process.
   void on_command_ended() { command_ = -1; }
@@ -41,25 +41,25 @@ class ProcessTree {
   /// Forwards a signal to the tree, or only to the command if `to_command_only` is true. The
   /// descendants of a process that handles the signal are left to that process. Returns false if
   /// this user may not signal one of the recipients.
-  bool pass_on(int signal, bool to_command_only);
+  bool forward_signal(int signal, bool to_command_only);
 
   /// Terminates the tree: sends TERM, and KILL from `kill_at` on, until no process is left. If the
   /// command is still running, all processes get TERM immediately. Otherwise the remaining ones get
-  /// TERM by the rules of pass_on(), unless they already got a termination signal.
+  /// TERM by the rules of forward_signal(), unless they already got a termination signal.
   ///
   /// Calls `reap` repeatedly while it waits. Returns true if all processes have ended. If one may
   /// not be signalled or does not end, prints its name and returns false.
-  [[nodiscard]] bool end(std::chrono::steady_clock::time_point kill_at,
-                         const std::function<void()>& reap);
+  [[nodiscard]] bool terminate(std::chrono::steady_clock::time_point kill_at,
+                               const std::function<void()>& reap);
 
  private:
   /// Returns the processes of the tree, parents before their children, and records their sessions.
-  [[nodiscard]] std::vector<Process> all();
+  [[nodiscard]] std::vector<Process> find_members();
   /// Forwards a signal to all processes except `spared` and their descendants. Returns false if
   /// this user may not signal one of them.
-  bool spread(int signal, std::set<pid_t> spared);
+  bool signal_all_except(int signal, std::set<pid_t> spared);
   /// Sends a signal to one process of `family`. Returns false if this user may not signal it.
-  bool send(const Process& process, const std::vector<Process>& family, int signal);
+  bool signal_process(const Process& process, const std::vector<Process>& family, int signal);
 
   /// The pid of the command, or -1 once it has been reaped.
   pid_t command_;

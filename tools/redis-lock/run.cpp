@@ -44,7 +44,7 @@ bool asks_to_stop(int signal) { return signal == SIGTERM || !is_ignored(signal);
 
 /// Records in Redis that the command of `once` has run. Returns the error if that fails. A signal
 /// that asks this process to end also ends the retries, which could otherwise last a whole lease.
-std::optional<Error> mark(Once& once) try {
+std::optional<Error> try_store_marker(Once& once) try {
   once.mark([] {
     return std::ranges::any_of(
         termination_signals, [](int signal) { return is_pending(signal) && asks_to_stop(signal); });
@@ -56,7 +56,7 @@ std::optional<Error> mark(Once& once) try {
 
 /// Returns whether the terminal has sent the signal to the whole foreground process group. When a
 /// terminal hangs up, it signals only the session leader.
-bool is_for_group(const signalfd_siginfo& signal) {
+bool was_sent_by_terminal(const signalfd_siginfo& signal) {
   if (signal.ssi_code != SI_KERNEL) return false;
   switch (static_cast<int>(signal.ssi_signo)) {
     case SIGINT:
@@ -72,31 +72,31 @@ bool is_for_group(const signalfd_siginfo& signal) {
 /// Supervises the running command: forwards signals to it, and terminates it if the lock is lost.
 class Supervisor {
  public:
-  Supervisor(Guardian& guardian, const Signals& signals, const LockOrPermit& turn,
+  Supervisor(Guardian& guardian, const Signals& signals, const LockOrPermit& lockable,
              const std::atomic<bool>& lost, const RunOptions& run)
-      : guardian_(guardian), signals_(signals), turn_(turn), lost_(lost), run_(run) {}
+      : guardian_(guardian), signals_(signals), lockable_(lockable), lost_(lost), run_(run) {}
 
   /// Blocks until the command has ended, and returns how redis-lock must exit. Meanwhile forwards
   /// signals, and terminates the command if the lock is lost or about to expire.
   [[nodiscard]] ExitResult supervise() {
     for (;;) {
-      if (phase_ == Phase::running) end_if_lost();
+      if (phase_ == Phase::running) terminate_if_lost();
       while (const auto event = guardian_.next_event()) {
         if (const auto end = on_guardian_event(*event)) return *end;
       }
-      while (const auto signal = signals_.take()) pass_on(*signal);
-      signals_.wait(phase_ == Phase::running ? std::optional{ending_at()} : std::nullopt,
-                    guardian_.descriptor());
+      while (const auto signal = signals_.next_pending()) forward_signal(*signal);
+      signals_.wait(phase_ == Phase::running ? std::optional{termination_time()} : std::nullopt,
+                    guardian_.event_descriptor());
     }
   }
   /// Returns whether the command was terminated because the lock could not be kept.
-  [[nodiscard]] bool is_ended_early() const { return phase_ == Phase::ending; }
+  [[nodiscard]] bool was_terminated_for_loss() const { return phase_ == Phase::terminating; }
   /// Returns whether a signal has asked the command to stop. A pending signal counts, because a
   /// terminal signals both processes, and the command may end before this one has read the signal.
   /// An ignored signal other than TERM does not count: a job under nohup(1) is meant to continue.
   [[nodiscard]] bool was_asked_to_stop() const {
     return std::ranges::any_of(termination_signals, [this](int signal) {
-      return (passed_on_.contains(signal) || is_pending(signal)) && asks_to_stop(signal);
+      return (forwarded_signals_.contains(signal) || is_pending(signal)) && asks_to_stop(signal);
     });
   }
 
@@ -104,45 +104,48 @@ class Supervisor {
   enum class Phase {
     running,
     /// The lock is lost or about to expire, and the command is being terminated.
-    ending,
+    terminating,
     /// The command has ended, and its remaining descendants are being terminated.
-    clearing
+    terminating_leftovers
   };
 
   /// Returns the time at which to start terminating the command, unless the lease is renewed first.
   /// The command must be gone when the lease expires, but renewals get at least the first two
   /// thirds of the lease.
-  [[nodiscard]] Clock::time_point ending_at() const {
-    const auto end = turn_.expires_at();
+  [[nodiscard]] Clock::time_point termination_time() const {
+    const auto end = lockable_.expires_at();
     return end - std::min<Clock::duration>(run_.grace, run_.expire / 3);
   }
 
-  /// Starts to terminate the command if the lock is lost, or if ending_at() has passed.
-  void end_if_lost() {
-    const bool is_lost = lost_ || !turn_.is_owned();
-    if (!is_lost && Clock::now() < ending_at()) return;
-    phase_ = Phase::ending;
-    guardian_.end(is_lost ? Clock::now() + run_.grace : turn_.expires_at());
+  /// Starts to terminate the command if the lock is lost, or if termination_time() has passed.
+  void terminate_if_lost() {
+    const bool is_lost = lost_ || !lockable_.is_owned();
+    if (!is_lost && Clock::now() < termination_time()) return;
+    phase_ = Phase::terminating;
+    guardian_.terminate_command(is_lost ? Clock::now() + run_.grace : lockable_.expires_at());
     log_line("the lock \"" + printable(run_.name) + "\" " +
              (is_lost ? "was lost: ending the command" : "cannot be renewed: ending the command"));
   }
 
   /// Forwards a signal to the command, unless the terminal has already sent it there.
-  void pass_on(const signalfd_siginfo& signal) {
+  void forward_signal(const signalfd_siginfo& signal) {
     const int number = static_cast<int>(signal.ssi_signo);
-    if (number == SIGCHLD) return Guardian::reap();
-    passed_on_.insert(number);
-    if (!is_for_group(signal) || !guardian_.shares_group()) guardian_.send(number);
+    if (number == SIGCHLD) return Guardian::reap_children();
+    forwarded_signals_.insert(number);
+    if (!was_sent_by_terminal(signal) || !guardian_.command_shares_our_group())
+      guardian_.send_signal(number);
     // On a terminal, the command decides whether it stops.
-    if (number == SIGTSTP && !is_ignored(number) && !has_terminal()) raise_by_default(number);
+    if (number == SIGTSTP && !is_ignored(number) && !has_terminal())
+      raise_with_default_action(number);
   }
 
   /// Returns whether the command has ended because of a forwarded signal. Its children may not have
   /// received that signal, and must not continue without the lock. A terminal signals them itself.
   [[nodiscard]] bool was_ended_by_forwarded_signal() const {
-    const int signal = end_.signal != 0 ? end_.signal : end_.status - 128;
-    return ProcessTree::can_be_found() &&
-           (passed_on_.contains(SIGTERM) || (passed_on_.contains(signal) && !has_terminal()));
+    const int signal = result_.signal != 0 ? result_.signal : result_.status - 128;
+    return ProcessTree::is_proc_usable() &&
+           (forwarded_signals_.contains(SIGTERM) ||
+            (forwarded_signals_.contains(signal) && !has_terminal()));
   }
 
   /// Stops this process after the command has stopped itself. Otherwise the shell, which waits for
@@ -151,9 +154,11 @@ class Supervisor {
     if (is_pending(SIGCONT)) return;  // both were stopped, and are continued
     const int terminal = ::open("/dev/tty", O_RDWR | O_CLOEXEC | O_NOCTTY);
     const auto is_in_front = [&](pid_t group) { return ::tcgetpgrp(terminal) == group; };
-    takes_terminal_ |= !guardian_.shares_group() && is_in_front(guardian_.group());
-    raise_by_default(SIGTSTP);
-    if (takes_terminal_ && is_in_front(::getpgrp())) ::tcsetpgrp(terminal, guardian_.group());
+    takes_terminal_ |=
+        !guardian_.command_shares_our_group() && is_in_front(guardian_.command_group());
+    raise_with_default_action(SIGTSTP);
+    if (takes_terminal_ && is_in_front(::getpgrp()))
+      ::tcsetpgrp(terminal, guardian_.command_group());
     ::close(terminal);
   }
 
@@ -162,27 +167,29 @@ class Supervisor {
   [[nodiscard]] std::optional<ExitResult> on_guardian_event(const Guardian::GuardianEvent& event) {
     using Kind = Guardian::GuardianEvent::Kind;
     switch (event.kind) {
-      case Kind::status:
+      case Kind::command_ended:
         if (WIFSIGNALED(event.value)) {
-          end_.signal = WTERMSIG(event.value);
+          result_.signal = WTERMSIG(event.value);
         } else {
-          end_.status = WEXITSTATUS(event.value);
+          result_.status = WEXITSTATUS(event.value);
         }
         if (phase_ == Phase::running && (run_.single_child || was_ended_by_forwarded_signal())) {
-          phase_ = Phase::clearing;
-          guardian_.end(Clock::now() + run_.grace);
+          phase_ = Phase::terminating_leftovers;
+          guardian_.terminate_command(Clock::now() + run_.grace);
         }
-        return phase_ == Phase::running ? std::optional{end_} : std::nullopt;
-      case Kind::stopped:
+        return phase_ == Phase::running ? std::optional{result_} : std::nullopt;
+      case Kind::command_stopped:
         if (phase_ == Phase::running) stop_with_command();
         return std::nullopt;
-      case Kind::refused:
+      case Kind::signal_refused:
         log_line("the command runs as another user: signal " + std::to_string(event.value) +
                  " may not be sent to it");
         return std::nullopt;
-      case Kind::all_ended: return end_;
-      case Kind::left_over: return phase_ == Phase::clearing ? end_ : ExitResult{Status::not_ended};
-      case Kind::killed:
+      case Kind::all_ended: return result_;
+      case Kind::processes_remain:
+        return phase_ == Phase::terminating_leftovers ? result_
+                                                      : ExitResult{Status::command_not_terminated};
+      case Kind::guardian_killed:
         log_line("the guardian of the command was killed: the command was ended");
         return ExitResult{Status::system_failed};
     }
@@ -191,7 +198,7 @@ class Supervisor {
 
   Guardian& guardian_;
   const Signals& signals_;
-  const LockOrPermit& turn_;
+  const LockOrPermit& lockable_;
   const std::atomic<bool>& lost_;
   const RunOptions& run_;
   Phase phase_ = Phase::running;
@@ -199,8 +206,8 @@ class Supervisor {
   /// do.
   bool takes_terminal_ = false;
   /// The signals that were forwarded to the command, or that the terminal has sent to it.
-  std::set<int> passed_on_;
-  ExitResult end_;
+  std::set<int> forwarded_signals_;
+  ExitResult result_;
 };
 
 }  // namespace
@@ -224,67 +231,69 @@ ExitResult run(const Target& target, const RunOptions& run) {
     lost = true;
     signals.wake_main();
   };
-  LockOrPermit turn;
-  if (run.once_in) {
-    turn.once = std::make_shared<InspectableOnce>(target.endpoint, run.name, *run.once_in, options);
+  LockOrPermit lockable;
+  if (run.once_period) {
+    lockable.once =
+        std::make_shared<InspectableOnce>(target.endpoint, run.name, *run.once_period, options);
   } else if (run.slots > 0) {
-    turn.permit =
+    lockable.permit =
         std::make_shared<Cancellable<Semaphore>>(target.endpoint, run.name, run.slots, options);
   } else {
-    turn.lock = std::make_shared<Cancellable<Lock>>(target.endpoint, run.name, options);
+    lockable.lock = std::make_shared<Cancellable<Lock>>(target.endpoint, run.name, options);
   }
   try {
-    if (const auto end = acquire(turn, target, run, signals)) {
-      guardian.finish();
-      abandon_wait(std::move(turn));
+    if (const auto end = acquire(lockable, target, run, signals)) {
+      guardian.dismiss();
+      abandon_wait(std::move(lockable));
       return *end;
     }
   } catch (...) {
-    abandon_wait(std::move(turn));
+    abandon_wait(std::move(lockable));
     throw;
   }
 
   ExitResult end;
-  bool has_run = false, is_ended_early = false, was_asked_to_stop = false;
+  bool has_run = false, was_terminated_for_loss = false, was_asked_to_stop = false;
   try {
-    if (!lost && turn.is_owned()) {
+    if (!lost && lockable.is_owned()) {
       std::vector<std::pair<std::string, std::string>> variables{
           {"REDIS_LOCK_NAME", run.name},
-          {"REDIS_LOCK_ID", turn.id()},
-          {"REDIS_LOCK_FENCE", run.fencing ? std::to_string(turn.as_lock().fencing_token()) : ""}};
+          {"REDIS_LOCK_ID", lockable.id()},
+          {"REDIS_LOCK_FENCE",
+           run.fencing ? std::to_string(lockable.as_lock().fencing_token()) : ""}};
       if (run.hides_url) variables.emplace_back("REDIS_URL", "");
       guardian.start(variables);
       has_run = true;
-      Supervisor supervisor{guardian, signals, turn, lost, run};
+      Supervisor supervisor{guardian, signals, lockable, lost, run};
       end = supervisor.supervise();
-      is_ended_early = supervisor.is_ended_early();
+      was_terminated_for_loss = supervisor.was_terminated_for_loss();
       was_asked_to_stop = supervisor.was_asked_to_stop();
     }
   } catch (const ExecFailure& failure) {
     log_line(printable(run.command.front()) + ": " + std::strerror(failure.error));
     end.status = failure.error == ENOENT ? Status::not_found : Status::not_executable;
   } catch (...) {
-    (void)unlock(turn, run, has_run);
+    (void)unlock(lockable, run, has_run);
     throw;
   }
-  guardian.finish();
+  guardian.dismiss();
   std::optional<Error> not_marked;
-  const bool succeeded = has_run && end.status == Status::done && end.signal == 0;
+  const bool succeeded = has_run && end.status == Status::success && end.signal == 0;
   // A job that stops between two steps often exits with 0, although its work is not done.
-  if (turn.once && was_asked_to_stop) {
+  if (lockable.once && was_asked_to_stop) {
     log_line('"' + printable(run.name) +
              "\" was asked to stop by a signal: no marker is stored, so it will run again");
-  } else if (turn.once && succeeded && !is_ended_early) {
-    not_marked = mark(*turn.once);
+  } else if (lockable.once && succeeded && !was_terminated_for_loss) {
+    not_marked = try_store_marker(*lockable.once);
   }
-  const auto error = unlock(turn, run, has_run);
-  if (end.status == Status::not_ended) return end;
+  const auto error = unlock(lockable, run, has_run);
+  if (end.status == Status::command_not_terminated) return end;
   // If the lease has run out while the marker was retried, the command had ended in time.
   const bool has_marker_failed = not_marked && not_marked->code() != errc::lease_lost;
-  if (!has_marker_failed && (lost || is_ended_early || error == errc::lease_lost)) {
-    if (!is_ended_early)
+  if (!has_marker_failed && (lost || was_terminated_for_loss || error == errc::lease_lost)) {
+    if (!was_terminated_for_loss)
       log_line("the lock \"" + printable(run.name) + "\" was lost before the command had ended");
-    return {Status::lost};
+    return {Status::lock_lost};
   }
   // The command did all its work under the lock, so its exit status stands even if the release
   // fails.

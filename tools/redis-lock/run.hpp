@@ -17,12 +17,12 @@ namespace redis_lock_command {
 struct RunOptions {
   std::string name;
   /// The period of `once`. Empty for `run`.
-  std::optional<std::chrono::milliseconds> once_in;
+  std::optional<std::chrono::milliseconds> once_period;
   std::vector<std::string> command;
   /// The longest time to wait for the lock. If empty, there is no limit.
-  std::optional<std::chrono::milliseconds> wait;
+  std::optional<std::chrono::milliseconds> max_wait;
   /// True for --no-wait: tries once, and prints nothing if the lock is busy.
-  bool only_tries = false;
+  bool no_wait = false;
   std::chrono::milliseconds expire{30'000};
   /// The time from TERM to KILL when the lock is lost.
   std::chrono::milliseconds grace{10'000};
@@ -33,7 +33,7 @@ struct RunOptions {
   /// The number of permits of a Semaphore, or 0 to use a lock.
   std::size_t slots = 0;
   /// The exit status if another holder has the lock.
-  int conflict_status = Status::no;
+  int conflict_status = Status::negative_result;
   /// If true, REDIS_URL is removed from the command's environment.
   bool hides_url = false;
   /// If true, signals go only to the command, and its descendants are terminated when it ends.
@@ -45,7 +45,7 @@ struct RunOptions {
 /// How `redis-lock run` and `once` must exit. If `signal` is not 0, it has ended the command or the
 /// wait, and redis-lock raises it too. Otherwise redis-lock exits with `status`.
 struct ExitResult {
-  int status = Status::done;
+  int status = Status::success;
   int signal = 0;
 };
 

@@ -51,12 +51,12 @@ class Signals {
   using Clock = std::chrono::steady_clock;
 
   Signals() {
-    ::sigfillset(&taken_);
+    ::sigfillset(&blocked_);
     // Leave out the signals of program faults, and those that stop a background job when it uses
     // the terminal.
     for (const int signal :
          {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT, SIGTRAP, SIGSYS, SIGTTIN, SIGTTOU})
-      ::sigdelset(&taken_, signal);
+      ::sigdelset(&blocked_, signal);
     // If SIGCHLD were ignored, the command's exit status would be discarded.
     ::signal(SIGCHLD, SIG_DFL);
     // A script starts background jobs with INT and QUIT ignored, so that Ctrl-C does not reach
@@ -64,23 +64,24 @@ class Signals {
     if (is_ignored(SIGINT) && is_ignored(SIGQUIT) && !has_terminal()) {
       for (const int signal : {SIGINT, SIGQUIT}) ::signal(signal, SIG_DFL);
     }
-    ::pthread_sigmask(SIG_BLOCK, &taken_, &before_);
-    descriptor_ = ::signalfd(-1, &taken_, SFD_CLOEXEC | SFD_NONBLOCK);
-    wake_ = ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    if (descriptor_ < 0 || wake_ < 0)
+    ::pthread_sigmask(SIG_BLOCK, &blocked_, &original_mask_);
+    signal_descriptor_ = ::signalfd(-1, &blocked_, SFD_CLOEXEC | SFD_NONBLOCK);
+    wake_descriptor_ = ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (signal_descriptor_ < 0 || wake_descriptor_ < 0)
       throw std::system_error(errno, std::generic_category(), "signals cannot be taken");
   }
   ~Signals() {
-    ::close(descriptor_);
-    ::close(wake_);
+    ::close(signal_descriptor_);
+    ::close(wake_descriptor_);
   }
   Signals(const Signals&) = delete;
   Signals& operator=(const Signals&) = delete;
 
   /// Blocks until a signal arrives, wake_main() is called, `deadline` passes, or the descriptor
-  /// `other` is readable. Call take() afterwards to read the signals.
+  /// `other` is readable. Call next_pending() afterwards to read the signals.
   void wait(std::optional<Clock::time_point> deadline, int other = -1) const {
-    pollfd watched[] = {{descriptor_, POLLIN, 0}, {wake_, POLLIN, 0}, {other, POLLIN, 0}};
+    pollfd watched[] = {
+        {signal_descriptor_, POLLIN, 0}, {wake_descriptor_, POLLIN, 0}, {other, POLLIN, 0}};
     int limit = -1;
     if (deadline) {
       const auto left = std::chrono::ceil<std::chrono::milliseconds>(*deadline - Clock::now());
@@ -88,33 +89,33 @@ class Signals {
     }
     ::poll(watched, 3, limit);
     std::uint64_t count = 0;
-    (void)!::read(wake_, &count, sizeof count);
+    (void)!::read(wake_descriptor_, &count, sizeof count);
   }
 
   /// Returns the next pending signal, or nothing if there is none. Does not block.
-  [[nodiscard]] std::optional<signalfd_siginfo> take() const {
+  [[nodiscard]] std::optional<signalfd_siginfo> next_pending() const {
     signalfd_siginfo info{};
-    if (::read(descriptor_, &info, sizeof info) != sizeof info) return std::nullopt;
+    if (::read(signal_descriptor_, &info, sizeof info) != sizeof info) return std::nullopt;
     return info;
   }
 
   /// Makes wait() return. Safe to call from any thread.
   void wake_main() const {
     const std::uint64_t one = 1;
-    (void)!::write(wake_, &one, sizeof one);
+    (void)!::write(wake_descriptor_, &one, sizeof one);
   }
 
   /// Restores the original signal mask, in the child that becomes the command. Async-signal-safe.
-  void restore() const { ::pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
+  void restore_original_mask() const { ::pthread_sigmask(SIG_SETMASK, &original_mask_, nullptr); }
 
  private:
-  int descriptor_ = -1, wake_ = -1;
-  sigset_t taken_{}, before_{};
+  int signal_descriptor_ = -1, wake_descriptor_ = -1;
+  sigset_t blocked_{}, original_mask_{};
 };
 
 /// Raises a signal with its default action, even if it is blocked. Returns if that action does not
 /// end the process.
-inline void raise_by_default(int signal) {
+inline void raise_with_default_action(int signal) {
   sigset_t one, before;
   ::sigemptyset(&one);
   ::sigaddset(&one, signal);
@@ -129,7 +130,7 @@ inline void raise_by_default(int signal) {
 [[noreturn]] inline void raise_and_exit(int signal) {
   const rlimit none{0, 0};
   ::setrlimit(RLIMIT_CORE, &none);
-  raise_by_default(signal);
+  raise_with_default_action(signal);
   // Reached as PID 1, which the default action does not terminate.
   ::_exit(128 + signal);
 }

@@ -13,7 +13,7 @@
 
 namespace redis_lock_command {
 
-redis_lock::Endpoint find_server(std::string uri, const std::string& uri_file) {
+redis_lock::Endpoint choose_endpoint(std::string uri, const std::string& uri_file) {
   if (!uri_file.empty()) {
     auto endpoint = read_uri_file(uri_file);
     std::error_code ignored;

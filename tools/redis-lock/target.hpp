@@ -18,6 +18,6 @@ struct Target {
 ///
 /// Throws std::invalid_argument if the URI is malformed, if REDIS_URL is used and is empty, or if
 /// this process runs under another redis-lock and no source names a server.
-[[nodiscard]] redis_lock::Endpoint find_server(std::string uri, const std::string& uri_file);
+[[nodiscard]] redis_lock::Endpoint choose_endpoint(std::string uri, const std::string& uri_file);
 
 }  // namespace redis_lock_command

@@ -119,7 +119,7 @@ class UriFinder {
 }
 
 /// Returns the text of the URI in the file.
-std::string uri_in(const std::string& path) {
+std::string read_uri_text(const std::string& path) {
   std::ifstream file{path, std::ios::binary};
   if (!file) refuse_uri_file(path, std::strerror(errno));
   constexpr std::size_t longest = 65536;
@@ -159,7 +159,7 @@ std::string uri_in(const std::string& path) {
 }  // namespace
 
 redis_lock::Endpoint read_uri_file(const std::string& path) {
-  const auto uri = uri_in(path);
+  const auto uri = read_uri_text(path);
   if (uri.empty()) refuse_uri_file(path, "REDIS_URL is empty");
   try {
     return redis_lock::Endpoint::parse(uri);

@@ -39,10 +39,10 @@ constexpr auto longest_watch = 3400ms;
 /// The interval between two CLIENT LIST commands while watching.
 constexpr auto check_interval = 200ms;
 /// How long a waiter may be unblocked between two of its BLPOPs.
-constexpr auto moment = 5ms;
+constexpr auto requeue_time = 5ms;
 
 /// Digests of the scripts by which a waiter attempts to get a lock.
-constexpr std::array attempts{
+constexpr std::array acquire_script_digests{
     detail::fenced_acquire_script.digest, detail::make_value_script.digest,
     detail::set_acquire_script.digest, detail::write_lock_script.digest,
     // The digests of earlier versions, which may still be running. The first two acquire a Lock
@@ -55,7 +55,7 @@ constexpr std::array attempts{
     std::string_view{"b53d4f46add9d71156e0542a24f5ee9e99e0000a"},
     std::string_view{"17fbcce4c64779391be6767e239cd1936ad8b05c"}};
 
-[[nodiscard]] bool same(const std::string& word, const char* command) {
+[[nodiscard]] bool equals_ignoring_case(const std::string& word, const char* command) {
   return ::strcasecmp(word.c_str(), command) == 0;
 }
 
@@ -65,40 +65,40 @@ class WaiterCounter {
   explicit WaiterCounter(const Target& target) : target_(target) {}
 
   /// Records one command, if it is a BLPOP on a signal list or an attempt to acquire a lock.
-  void record(const Monitored& seen) {
+  void record(const MonitoredCommand& seen) {
     const auto& words = seen.words;
-    if (words.size() >= 3 && same(words[0], "BLPOP")) {
-      const auto name = name_of(words[1], {{target_.signal_prefix, LockKind::lock},
-                                           {prefix::signal, LockKind::reading},
-                                           {prefix::drained, LockKind::reading},
-                                           {prefix::permit_signal, LockKind::permit}});
+    if (words.size() >= 3 && equals_ignoring_case(words[0], "BLPOP")) {
+      const auto name = lock_of_key(words[1], {{target_.signal_prefix, LockKind::lock},
+                                               {prefix::signal, LockKind::reading},
+                                               {prefix::drained, LockKind::reading},
+                                               {prefix::permit_signal, LockKind::permit}});
       if (!name) return;
-      latest_[seen.address] = *name;
-      ++asked_[*name].blocking;
-    } else if (const auto attempt = attempt_of(words)) {
-      auto& asked = asked_[attempt->first];
-      ++asked.attempts;
-      asked.ids.insert(attempt->second);
+      awaited_by_address_[seen.address] = *name;
+      ++observed_[*name].blocking;
+    } else if (const auto attempt = parse_attempt(words)) {
+      auto& observed = observed_[attempt->first];
+      ++observed.attempts;
+      observed.ids.insert(attempt->second);
     }
   }
 
   /// Returns the waiters for each lock, among the `blocked` clients that MONITOR has shown.
   /// `by_address` is true if clients can be told apart by their addresses.
-  [[nodiscard]] Waiters of(const std::vector<std::string>& blocked, bool by_address) const {
-    Waiters waiters;
+  [[nodiscard]] WaiterCounts count(const std::vector<std::string>& blocked, bool by_address) const {
+    WaiterCounts waiters;
     if (by_address) {
       for (const auto& address : blocked) {
-        const auto found = latest_.find(address);
-        if (found != latest_.end()) ++waiters[found->second];
+        const auto found = awaited_by_address_.find(address);
+        if (found != awaited_by_address_.end()) ++waiters[found->second];
       }
     } else {
       // Over a Unix socket, all clients have the same address. But each waiter alternates between
       // an attempt under its id and a BLPOP. So the counts of both show how many waiters sent a
       // BLPOP last.
       auto left = blocked.size();
-      for (const auto& [name, asked] : asked_) {
-        const auto blocks = asked.blocking + asked.ids.size();
-        const auto waiting = std::min(left, blocks - std::min(blocks, asked.attempts));
+      for (const auto& [name, observed] : observed_) {
+        const auto blocks = observed.blocking + observed.ids.size();
+        const auto waiting = std::min(left, blocks - std::min(blocks, observed.attempts));
         if (waiting > 0) waiters[name] = waiting;
         left -= waiting;
       }
@@ -114,31 +114,33 @@ class WaiterCounter {
   };
 
   /// Returns the lock that `key` belongs to, or nothing if the key has none of these prefixes.
-  [[nodiscard]] std::optional<WaitedFor> name_of(
+  [[nodiscard]] std::optional<AwaitedLock> lock_of_key(
       const std::string& key,
       std::initializer_list<std::pair<std::string_view, LockKind>> prefixes) const {
     for (const auto& [prefix, kind] : prefixes) {
       const auto start = detail::in_namespace(target_.endpoint, std::string{prefix});
-      if (key.starts_with(start)) return WaitedFor{kind, key.substr(start.size())};
+      if (key.starts_with(start)) return AwaitedLock{kind, key.substr(start.size())};
     }
     return std::nullopt;
   }
 
   /// If the command is an attempt to acquire a lock, returns that lock and the attempt's id.
   /// Otherwise returns nothing.
-  [[nodiscard]] std::optional<std::pair<WaitedFor, std::string>> attempt_of(
+  [[nodiscard]] std::optional<std::pair<AwaitedLock, std::string>> parse_attempt(
       const std::vector<std::string>& words) const {
-    const bool is_set = words.size() >= 4 && same(words[0], "SET") &&
-                        std::any_of(words.begin() + 3, words.end(),
-                                    [](const std::string& word) { return same(word, "NX"); });
+    const bool is_set = words.size() >= 4 && equals_ignoring_case(words[0], "SET") &&
+                        std::any_of(words.begin() + 3, words.end(), [](const std::string& word) {
+                          return equals_ignoring_case(word, "NX");
+                        });
     // EVAL is not counted, because it only repeats an EVALSHA that got NOSCRIPT.
-    const bool is_call = words.size() >= 6 && same(words[0], "EVALSHA") &&
-                         std::find(attempts.begin(), attempts.end(), words[1]) != attempts.end();
+    const bool is_call = words.size() >= 6 && equals_ignoring_case(words[0], "EVALSHA") &&
+                         std::find(acquire_script_digests.begin(), acquire_script_digests.end(),
+                                   words[1]) != acquire_script_digests.end();
     if (!is_set && !is_call) return std::nullopt;
-    const auto name = name_of(words[is_set ? 1 : 3], {{target_.key_prefix, LockKind::lock},
-                                                      {prefix::gate, LockKind::reading},
-                                                      {prefix::readers, LockKind::reading},
-                                                      {prefix::permits, LockKind::permit}});
+    const auto name = lock_of_key(words[is_set ? 1 : 3], {{target_.key_prefix, LockKind::lock},
+                                                          {prefix::gate, LockKind::reading},
+                                                          {prefix::readers, LockKind::reading},
+                                                          {prefix::permits, LockKind::permit}});
     const auto id = is_set ? 2 : 3 + std::strtoul(words[2].c_str(), nullptr, 10);
     if (!name || id >= words.size()) return std::nullopt;
     return std::pair{*name, words[id]};
@@ -146,12 +148,13 @@ class WaiterCounter {
 
   const Target& target_;
   /// For each client address, the lock of its latest BLPOP.
-  std::map<std::string, WaitedFor> latest_;
-  std::map<WaitedFor, Observed> asked_;
+  std::map<std::string, AwaitedLock> awaited_by_address_;
+  std::map<AwaitedLock, Observed> observed_;
 };
 
 /// Returns the addresses of the clients that are blocked in BLPOP now.
-[[nodiscard]] std::vector<std::string> blocked_now(detail::Connection& connection, int database) {
+[[nodiscard]] std::vector<std::string> read_blocked_clients(detail::Connection& connection,
+                                                            int database) {
   detail::Commands commands;
   commands.add({"CLIENT", "LIST"}).expect_data();
   const auto reply = connection.exchange(commands).front();
@@ -187,7 +190,7 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
   }
 }
 
-[[nodiscard]] std::size_t sum(const Waiters& waiters) {
+[[nodiscard]] std::size_t total_waiters(const WaiterCounts& waiters) {
   std::size_t all = 0;
   for (const auto& [name, count] : waiters) all += count;
   return all;
@@ -195,32 +198,32 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
 
 /// Counts the waiters on the server that owns `slot`. Outside a namespace, returns nothing if not
 /// every blocked client was seen to queue again.
-[[nodiscard]] std::optional<Waiters> count_on(const Target& target, int database,
-                                              const std::shared_ptr<detail::Connector>& servers,
-                                              detail::Slot slot) {
+[[nodiscard]] std::optional<WaiterCounts> count_waiters_on_server(
+    const Target& target, int database, const std::shared_ptr<detail::Connector>& servers,
+    detail::Slot slot) {
   const auto asking = servers->connect(slot, detail::never);
   // A waiter is briefly unblocked between two BLPOPs, so check twice.
-  if (blocked_now(*asking, database).empty()) {
-    std::this_thread::sleep_for(moment);
-    if (blocked_now(*asking, database).empty()) return Waiters{};
+  if (read_blocked_clients(*asking, database).empty()) {
+    std::this_thread::sleep_for(requeue_time);
+    if (read_blocked_clients(*asking, database).empty()) return WaiterCounts{};
   }
   const auto watching = servers->connect(slot, detail::never);
   detail::Commands monitor;
   monitor.add({"MONITOR"});
   const auto answer = watching->exchange(monitor).front();
   detail::expect(answer, answer.is_ok(), "MONITOR");
-  wake_waiters(*asking, target, blocked_now(*asking, database).size());
+  wake_waiters(*asking, target, read_blocked_clients(*asking, database).size());
 
   WaiterCounter watch{target};
   bool by_address = false;
   // The result of the previous poll, if it is usable.
-  std::optional<Waiters> before;
+  std::optional<WaiterCounts> before;
   for (const auto end = detail::Clock::now() + longest_watch; detail::Clock::now() < end;) {
     const auto check_at = std::min(end, detail::Clock::now() + check_interval);
     try {
       for (;;) {
         const auto line = watching->listen(check_at);
-        const auto seen = monitored(line.text);
+        const auto seen = parse_monitor_line(line.text);
         if (!seen || seen->database != database || seen->address == "lua") continue;
         by_address = by_address || seen->address.compare(0, 5, "unix:") != 0;
         watch.record(*seen);
@@ -228,9 +231,9 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
     } catch (const detail::Failure& fault) {
       if (fault.code() != redis_lock::errc::timed_out) throw;
     }
-    const auto blocked = blocked_now(*asking, database);
-    auto waiters = watch.of(blocked, by_address);
-    const bool all_seen = sum(waiters) == blocked.size();
+    const auto blocked = read_blocked_clients(*asking, database);
+    auto waiters = watch.count(blocked, by_address);
+    const bool all_seen = total_waiters(waiters) == blocked.size();
     if (all_seen && waiters == before) return waiters;
     // The waiters of other namespaces are not woken, and so are never seen. In a namespace, a
     // client that has not queued again by the end of the watch is taken for one of those.
@@ -242,11 +245,11 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
 
 }  // namespace
 
-std::optional<Monitored> monitored(std::string_view line) {
+std::optional<MonitoredCommand> parse_monitor_line(std::string_view line) {
   const auto open = line.find('['), space = line.find(' ', open), close = line.find("] \"", open);
   if (open == line.npos || space == line.npos || close == line.npos || space > close)
     return std::nullopt;
-  Monitored seen;
+  MonitoredCommand seen;
   seen.database = std::atoi(std::string(line.substr(open + 1)).c_str());
   seen.address = line.substr(space + 1, close - space - 1);
   std::string word;
@@ -280,7 +283,8 @@ std::vector<std::string> blocked_clients(const std::string& client_list, int dat
       const auto equals = word.find('=');
       if (equals != word.npos) fields[word.substr(0, equals)] = word.substr(equals + 1);
     }
-    if (fields["flags"].find('b') != std::string::npos && same(fields["cmd"], "blpop") &&
+    if (fields["flags"].find('b') != std::string::npos &&
+        equals_ignoring_case(fields["cmd"], "blpop") &&
         std::atoi(fields["db"].c_str()) == database) {
       addresses.push_back(fields["addr"]);
     }
@@ -288,30 +292,30 @@ std::vector<std::string> blocked_clients(const std::string& client_list, int dat
   return addresses;
 }
 
-std::optional<Waiters> count_waiters(const Target& target, std::string& why) {
+std::optional<WaiterCounts> count_waiters(const Target& target, std::string& failure_reason) {
   const auto& endpoint = target.endpoint;
   const auto servers =
       std::make_shared<detail::Connector>(endpoint, std::make_shared<detail::Counters>());
   try {
-    std::vector<std::future<std::optional<Waiters>>> counts;
+    std::vector<std::future<std::optional<WaiterCounts>>> counts;
     for (const auto slot : servers->topology().fetch_slot_map().one_slot_of_each()) {
       counts.push_back(std::async(std::launch::async, [&, slot] {
-        return count_on(target, endpoint.database, servers, slot);
+        return count_waiters_on_server(target, endpoint.database, servers, slot);
       }));
     }
-    Waiters all;
+    WaiterCounts all;
     bool known = true;
     for (auto& count : counts) {
       const auto waiters = count.get();
       known = known && waiters;
-      for (const auto& [name, number] : waiters.value_or(Waiters{}))
+      for (const auto& [name, number] : waiters.value_or(WaiterCounts{}))
         all[{name.first, detail::name_under(name.second, servers->topology().is_cluster(),
                                             target.key_prefix)}] += number;
     }
     if (known) return all;
-    why = "some clients block for longer than they were watched";
+    failure_reason = "some clients block for longer than they were watched";
   } catch (const detail::Failure& fault) {
-    why = fault.what();
+    failure_reason = fault.what();
   }
   return std::nullopt;
 }
