@@ -1,5 +1,6 @@
 // Several locks at once: std::scoped_lock and MultiLock.
 
+#include <shared_mutex>
 #include <stdexcept>
 
 #include <redis_lock/testing.hpp>
