@@ -62,7 +62,7 @@ struct Sentinel {
 
 /// User name and password that a new connection sends with AUTH.
 struct Credentials {
-  std::string username{};  ///< User name (Redis 6 or later). Default none.
+  std::string username{};  ///< User name. Default none.
   std::string password{};  ///< Password, which never appears in a message. Default none.
 };
 
@@ -90,7 +90,7 @@ struct Endpoint {
   /// target redis_lock::tls. Without that target, the first operation throws
   /// errc::connection_failed with a message that explains this.
   std::optional<Tls> tls{};
-  /// User name for AUTH with a password (Redis 6 or later). Default none.
+  /// User name for AUTH with a password. Default none.
   std::string username{};
   /// Password for AUTH, with or without a user name. Default none. Never appears in a message.
   std::string password{};

@@ -33,11 +33,10 @@ struct HeldLock {
 /// of one instant. With the default `key_prefix`, also returns the writers and readers of every
 /// SharedLock and the permits of every Semaphore, one entry for each holder.
 ///
-/// Finds the keys with SCAN (Redis 2.8 or later), which examines about a thousand keys per round
-/// trip. Blocks until it has scanned the whole keyspace, but does not block the servers. On a
-/// cluster it scans all masters, including new ones. If slots move during that time, it scans
-/// again, up to five times. A name that the library turned into a hash tag is returned as it was
-/// given to the Lock.
+/// Finds the keys with SCAN, which examines about a thousand keys per round trip. Blocks until it
+/// has scanned the whole keyspace, but does not block the servers. On a cluster it scans all
+/// masters, including new ones. If slots move during that time, it scans again, up to five times. A
+/// name that the library turned into a hash tag is returned as it was given to the Lock.
 ///
 /// These keys are not listed:
 /// - other keys that are not strings;

@@ -38,8 +38,8 @@ namespace redis_lock {
 ///
 /// **When nodes are unreachable.** If a majority replies, nothing changes. Otherwise an operation
 /// keeps reconnecting for the smallest Endpoint::retry_for of the nodes. An unresponsive node gets
-/// one new connection, and more only if its retry_for is above the default. When too few nodes are
-/// left to retry, the operation throws an Error. Its code depends on how the nodes failed:
+/// one new connection by default: see Endpoint::retry_for. When too few nodes are left to retry,
+/// the operation throws an Error. Its code depends on how the nodes failed:
 /// errc::connection_failed, errc::timed_out, errc::authentication_failed or errc::server_error.
 /// what() names each node. If an acquisition throws, nothing was acquired, and nothing stays on the
 /// nodes longer than the lease. nodes() shows which nodes are failing.
@@ -49,16 +49,7 @@ namespace redis_lock {
 /// times as long as its latest replies took. Opening a new connection has a separate timeout.
 ///
 /// **Loss.** A lock can be lost while it is held: its lease expires, or a majority of the nodes no
-/// longer has its key. Options::on_lost and lost_token() report a loss. Without them, only
-/// owns_lock() and throw_if_lost() of the QuorumLock show it. **owns_lock() of a guard such as
-/// std::unique_lock stays true after a loss: ask the QuorumLock.** unlock() and ~QuorumLock() never
-/// throw. They report a loss to Options::on_error if it is set, and ignore the loss otherwise.
-///
-///     Options options;
-///     options.on_lost = [](std::error_code) { stop_working(); };
-///     QuorumLock lock{{"redis://a", "redis://b", "redis://c"}, "name", options};
-///     std::unique_lock guard{lock};
-///     while (lock.owns_lock() && more_work()) work();  // not guard.owns_lock()
+/// longer has its key. The comment on Lock says how to notice a loss.
 class REDIS_LOCK_CAPABILITY("mutex") QuorumLock : public BasicLock<detail::Majority> {
  public:
   /// Checks the arguments. No I/O: the first operation connects. List the nodes in the same order

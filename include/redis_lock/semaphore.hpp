@@ -20,7 +20,7 @@ namespace redis_lock {
 
 /// Distributed counting semaphore, stored in Redis. Across all processes, at most `permits` objects
 /// with a given name hold a permit at a time. One object holds one permit at a time, and threads
-/// that share the object queue for it. Needs Redis 5 or later.
+/// that share the object queue for it.
 ///
 /// It has the members of std::counting_semaphore, without max() and release(n). It is also
 /// TimedLockable: lock(), try_lock() and unlock() are acquire(), try_acquire() and release() under
@@ -57,8 +57,9 @@ class REDIS_LOCK_CAPABILITY("mutex") Semaphore : public BasicLock<detail::Single
 
   /// Blocks until a permit is acquired. Waits and throws like lock().
   void acquire() REDIS_LOCK_ACQUIRE { lock(); }
-  /// Makes one attempt to acquire a permit, in one round trip. Returns false if no permit is left,
-  /// or if this object already holds one. Throws Error like try_lock().
+  /// Makes one attempt to acquire a permit. Returns false if no permit is left, or if this object
+  /// already holds one. Takes one round trip, or up to two if the previous caller of this Client
+  /// found no permit left. Throws Error like try_lock().
   [[nodiscard]] bool try_acquire() REDIS_LOCK_TRY_ACQUIRE { return try_lock(); }
   /// Calls try_acquire_until(now + duration). Accepts any duration.
   template <class Rep, class Period>

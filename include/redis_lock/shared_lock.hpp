@@ -24,7 +24,7 @@ class ReaderStates;
 /// Distributed read-write lock, stored in Redis. Either any number of readers hold it, or one
 /// writer. It meets the requirements of SharedTimedLockable ([thread.req.lockable.shared.timed]),
 /// and so works with std::shared_lock, std::unique_lock, std::scoped_lock and
-/// std::condition_variable_any. Needs Redis 5 or later.
+/// std::condition_variable_any.
 ///
 /// The members that it has in common with Lock are for the writer, including fencing and guarded
 /// writes. Only lock() differs: it also throws std::system_error with resource_deadlock_would_occur
