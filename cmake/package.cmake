@@ -1,13 +1,12 @@
 # Makes the build folder a package for find_package(redis_lock), like an installed one. If redis_lock is a folder of another project,
 # CMake 3.24 and later find it from all parts of that project. Earlier ones find an installed copy, which uses the targets that
 # are there.
-include(CMakePackageConfigHelpers)
 set(package_files "")
 foreach(name IN ITEMS redis_lock-config Findhiredis atomic tls compiled)
   configure_file(cmake/${name}.cmake ${name}.cmake COPYONLY)
   list(APPEND package_files "${PROJECT_BINARY_DIR}/${name}.cmake")
 endforeach()
-write_basic_package_version_file(redis_lock-config-version.cmake COMPATIBILITY SameMajorVersion ARCH_INDEPENDENT)
+configure_file(cmake/redis_lock-config-version.cmake.in redis_lock-config-version.cmake @ONLY)
 list(APPEND package_files "${PROJECT_BINARY_DIR}/redis_lock-config-version.cmake")
 get_target_property(hiredis_is_imported hiredis::hiredis IMPORTED)
 if(hiredis_is_imported OR REDIS_LOCK_INSTALL)  # otherwise it is a part of the build, which need not export it

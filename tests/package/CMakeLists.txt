@@ -65,12 +65,16 @@ if(CMAKE_VERSION VERSION_GREATER_EQUAL 3.24)
   configured(several_parts_without_installation ${CMAKE_CURRENT_SOURCE_DIR}/several_parts)
 endif()
 configured(what_is_missing ${CMAKE_CURRENT_SOURCE_DIR}/what_is_missing
-  -D CMAKE_PREFIX_PATH=${prefix} -D "EXPECT_TLS=$<TARGET_EXISTS:redis_lock::tls>")
+  -D CMAKE_PREFIX_PATH=${prefix} -D VERSION=${redis_lock_VERSION} -D "EXPECT_TLS=$<TARGET_EXISTS:redis_lock::tls>")
 set_tests_properties(package.install package.installed_tree PROPERTIES LABELS package TIMEOUT 120)
 set_tests_properties(package.install PROPERTIES FIXTURES_SETUP installed)
 set_tests_properties(package.find_package package.installed_tree package.tests_against_it package.what_is_missing
   package.several_parts PROPERTIES
   FIXTURES_REQUIRED installed)
+
+add_test(NAME package.versions
+  COMMAND ${CMAKE_COMMAND} -D work=${CMAKE_CURRENT_BINARY_DIR}/versions -P ${CMAKE_CURRENT_SOURCE_DIR}/versions.cmake)
+set_tests_properties(package.versions PROPERTIES LABELS package TIMEOUT 120)
 
 # The build folder is a package, too.
 configured(build_folder ${CMAKE_CURRENT_SOURCE_DIR}/find_package -D redis_lock_DIR=${redis_lock_BINARY_DIR})

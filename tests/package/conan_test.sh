@@ -25,6 +25,7 @@ class SystemHiredis(ConanFile):
         library.libdirs = []
 END
 awk '/^```/ { inside = $0 == "```cmake"; next } inside' "$project/README.md" >"$work/app/CMakeLists.txt"
+echo 'find_package(redis_lock 0.9 REQUIRED)' >>"$work/app/CMakeLists.txt"  # as older projects ask
 cp "$project/tests/package/main.cpp" "$work/app/report.cpp"
 
 conan profile detect
