@@ -10,6 +10,6 @@
 /// Increases with bug fixes.
 #define REDIS_LOCK_VERSION_PATCH 0
 
-/// The whole version as one number: 1100 for 0.11.0, 10203 for 1.2.3.
+/// The whole version as one number: major * 10000 + minor * 100 + patch, so 10203 for 1.2.3.
 #define REDIS_LOCK_VERSION \
   (REDIS_LOCK_VERSION_MAJOR * 10000 + REDIS_LOCK_VERSION_MINOR * 100 + REDIS_LOCK_VERSION_PATCH)
