@@ -91,14 +91,23 @@ Candidate red_mutex_without_sleep(const Endpoint& endpoint) {
 }
 #endif
 
-/// Returns the mean time of a lock() and unlock() in microseconds. A median would jump between the
-/// whole milliseconds that RedMutex sleeps.
-double time_of_cycle(AnyLock& lock) {
-  constexpr int count = 200;
-  cycle(lock, 10);
-  const auto start = Clock::now();
-  cycle(lock, count);
-  return microseconds(Clock::now() - start) / count;
+/// Returns for each lock the mean time of a lock() and unlock() in microseconds. A median would jump
+/// between the whole milliseconds that RedMutex sleeps.
+///
+/// The locks take short turns, because a round trip takes three times as long while the system runs
+/// the server on another core than the client, and that can change at any moment.
+Samples times_of_cycles(std::vector<AnyLock>& locks) {
+  constexpr int rounds = 20, cycles = 10;
+  Samples times(locks.size());
+  for (int round = 0; round < rounds; ++round) {
+    for (std::size_t i = 0; i < locks.size(); ++i) {
+      cycle(locks[i], 2);  // the previous lock may have slept, and left the cores idle
+      const auto start = Clock::now();
+      cycle(locks[i], cycles);
+      times[i] += microseconds(Clock::now() - start) / (rounds * cycles);
+    }
+  }
+  return times;
 }
 
 void measure_alone(Transport transport) {
@@ -115,8 +124,9 @@ void measure_alone(Transport transport) {
   std::vector<AnyLock> locks;
   for (const auto& candidate : candidates) locks.push_back(candidate.make());
   for (int repetition = 0; repetition < repetitions(15); ++repetition) {
+    const auto times = times_of_cycles(locks);
     for (std::size_t i = 0; i < locks.size(); ++i) {
-      report("cycle_us", candidates[i].name + ", " + name_of(transport), {time_of_cycle(locks[i])});
+      report("cycle_us", candidates[i].name + ", " + name_of(transport), {times[i]});
     }
   }
 }

@@ -62,6 +62,7 @@ void measure_queue(const RedisServer& server, int callers, std::chrono::millisec
 int main() {
   ::prctl(PR_SET_TIMERSLACK, 1000);
   for (const auto transport : transports) {
+    if (only_published() && transport != Transport::unix_socket) continue;
     const RedisServer server{transport};
     if (!only_published()) measure(server, name_of(transport), 100us, 200, repetitions(15));
     measure(server, name_of(transport), 2ms, 50, repetitions(7, 5));

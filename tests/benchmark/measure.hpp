@@ -39,12 +39,16 @@ inline constexpr Transport transports[] = {Transport::unix_socket, Transport::tc
 }
 
 /// Returns how often to repeat a measurement: `usual` times, or `published` times if only the
-/// published figures are measured. REDIS_LOCK_BENCHMARK_REPETITIONS overrides both.
+/// published figures are measured. REDIS_LOCK_BENCHMARK_REPETITIONS overrides both. If run.sh runs
+/// this program in several passes, returns the share of one pass, which is at least 1.
 [[nodiscard]] inline int repetitions(int usual, int published) {
-  if (const char* const count = std::getenv("REDIS_LOCK_BENCHMARK_REPETITIONS")) {
-    return std::max(1, std::stoi(count));
-  }
-  return only_published() ? published : usual;
+  const auto variable_or = [](const char* name, int fallback) {
+    const char* const value = std::getenv(name);
+    return value ? std::max(1, std::stoi(value)) : fallback;
+  };
+  const int total =
+      variable_or("REDIS_LOCK_BENCHMARK_REPETITIONS", only_published() ? published : usual);
+  return std::max(1, total / variable_or("REDIS_LOCK_BENCHMARK_PASSES", 1));
 }
 [[nodiscard]] inline int repetitions(int usual) { return repetitions(usual, usual); }
 

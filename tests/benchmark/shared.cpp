@@ -48,7 +48,7 @@ int main() {
         many{client, "shared", with_handoffs(4096)};
     std::timed_mutex mutex;
     Samples some_over_none, many_over_mutex, none_over_mutex, some_over_mutex;
-    for (int i = 0; i < repetitions(15, 7); ++i) {
+    for (int i = 0; i < repetitions(15, 10); ++i) {
       const double without = rate(none), with_64 = rate(some);
       some_over_none.push_back(with_64 / without);
       if (only_published()) continue;

@@ -116,21 +116,23 @@ double longest_wait(Way way, unsigned seed) {
 }
 
 void measure_longest_waits() {
-  Samples by_hand_seconds, scoped_lock, multi_lock;
-  for (int i = 0; i < repetitions(5, 3); ++i) {
-    // The callers mostly sleep, so the three ways can run at the same time, each on its own server.
+  // The callers mostly sleep, so all measurements can run at the same time, each on its own server.
+  struct Repetition {
+    std::future<double> by_hand, scoped_lock, multi_lock;
+  };
+  std::vector<Repetition> running;
+  for (int i = 0; i < repetitions(3); ++i) {
     const auto start = [i](Way way) {
       return std::async(std::launch::async, longest_wait, way, static_cast<unsigned>(i));
     };
-    auto scoped = start(Way::scoped_lock), multi = start(Way::multi_lock);
-    const auto by_hand = start(Way::by_hand).get();
-    by_hand_seconds.push_back(by_hand / 1e6);
-    scoped_lock.push_back(scoped.get() / by_hand);
-    multi_lock.push_back(multi.get() / by_hand);
+    running.push_back({start(Way::by_hand), start(Way::scoped_lock), start(Way::multi_lock)});
   }
-  report("transfers_wait_by_hand_s", "0 ms", by_hand_seconds);
-  report("transfers_wait_scoped_lock", "0 ms", scoped_lock);
-  report("transfers_wait_multi_lock", "0 ms", multi_lock);
+  for (auto& repetition : running) {
+    const auto by_hand = repetition.by_hand.get();
+    report("transfers_wait_by_hand_s", "0 ms", {by_hand / 1e6});
+    report("transfers_wait_scoped_lock", "0 ms", {repetition.scoped_lock.get() / by_hand});
+    report("transfers_wait_multi_lock", "0 ms", {repetition.multi_lock.get() / by_hand});
+  }
 }
 
 }  // namespace

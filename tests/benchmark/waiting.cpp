@@ -30,21 +30,23 @@ using Guard = std::unique_lock<Lock>;
 /// Between two uses. Without it, the next call would wait for the release before it, which no thread waits for.
 constexpr auto pause = 100us;
 
-/// Median time from the call until the lock is held.
-double blocking(Lock& lock) {
-  Samples times;
-  for (int i = 0; i < 300; ++i) {
+/// How many turns each way of waiting has in one repetition.
+constexpr int rounds = 10;
+
+/// Appends to `times` how long some calls of lock() take.
+void time_blocking(Lock& lock, Samples& times) {
+  for (int i = 0; i < 30; ++i) {
     const auto start = Clock::now();
     lock.lock();
     times.push_back(microseconds(Clock::now() - start));
     lock.unlock();
     std::this_thread::sleep_for(pause);
   }
-  return median(times);
 }
-double by_callback(Lock& lock) {
-  Samples times;
-  for (int i = 0; i < 300; ++i) {
+
+/// Appends to `times` how long some calls of async_lock() take until their callbacks run.
+void time_callbacks(Lock& lock, Samples& times) {
+  for (int i = 0; i < 30; ++i) {
     std::promise<void> done;
     const auto start = Clock::now();
     async_lock(lock, [&](const Error*, Guard guard) {
@@ -55,15 +57,13 @@ double by_callback(Lock& lock) {
     done.get_future().wait();
     std::this_thread::sleep_for(pause);
   }
-  return median(times);
 }
 
-/// Median time from unlock() until the waiter has the lock.
+/// Appends to `times` how long some hand-offs take, from unlock() until the waiter has the lock.
 template <class Wait>
-double hand_off(const RedisServer& server, Lock& holder, const Wait& wait) {
+void time_hand_offs(const RedisServer& server, Lock& holder, Samples& times, const Wait& wait) {
   redis_lock_test::Redis redis{server.endpoint()};
-  Samples times;
-  for (int i = 0; i < 100; ++i) {
+  for (int i = 0; i < 10; ++i) {
     holder.lock();
     std::promise<Clock::time_point> entered;
     auto future = entered.get_future();
@@ -74,7 +74,6 @@ double hand_off(const RedisServer& server, Lock& holder, const Wait& wait) {
     holder.unlock();
     times.push_back(microseconds(future.get() - start));
   }
-  return median(times);
 }
 
 struct Usage {
@@ -195,24 +194,28 @@ int main(int argc, char** argv) {
     Lock lock{client, "waiting"}, holder{client, "waiting"};
     Samples uncontended, uncontended_us, handed, handed_us;
     for (int i = 0; i < repetitions(11); ++i) {
-      const double baseline = blocking(lock), ours = by_callback(lock);
-      uncontended.push_back(ours / baseline);
-      uncontended_us.push_back(ours);
-      const double to_thread = hand_off(server, holder, [&](auto& entered) {
-        return std::async(std::launch::async, [&] {
-          const Guard guard{lock};
-          entered.set_value(Clock::now());
+      Samples blocking, by_callback, to_thread, to_callback;
+      for (int round = 0; round < rounds; ++round) {
+        time_blocking(lock, blocking);
+        time_callbacks(lock, by_callback);
+        time_hand_offs(server, holder, to_thread, [&](auto& entered) {
+          return std::async(std::launch::async, [&] {
+            const Guard guard{lock};
+            entered.set_value(Clock::now());
+          });
         });
-      });
-      const double to_callback = hand_off(server, holder, [&](auto& entered) {
-        return async_lock(lock, [&](const Error*, Guard guard) {
-          const auto now = Clock::now();
-          guard.unlock();
-          entered.set_value(now);
+        time_hand_offs(server, holder, to_callback, [&](auto& entered) {
+          return async_lock(lock, [&](const Error*, Guard guard) {
+            const auto now = Clock::now();
+            guard.unlock();
+            entered.set_value(now);
+          });
         });
-      });
-      handed.push_back(to_callback / to_thread);
-      handed_us.push_back(to_callback);
+      }
+      uncontended.push_back(median(by_callback) / median(blocking));
+      uncontended_us.push_back(median(by_callback));
+      handed.push_back(median(to_callback) / median(to_thread));
+      handed_us.push_back(median(to_callback));
     }
     report("callback_over_lock", name_of(transport), uncontended);
     report("callback_us", name_of(transport), uncontended_us);
