@@ -178,7 +178,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// A thread_local variable of the campaign thread, which makes an exit() on that thread release
   /// the lock. exit() first destroys the thread_local variables of its thread, and then runs its
   /// handlers in reverse order. A handler that is added here therefore runs before those that tear
-  /// down what the connection needs. A handler added earlier would also stay in memory for ever.
+  /// down what the connection needs. Adding it only during exit() also avoids a leak for each
+  /// Leader, because the C library never frees a handler.
   struct ReleaseAtExit : detail::Pinned {
     ~ReleaseAtExit() {
       if (here()) detail::system::ExitFunctions::add([] { here()->release(); });
@@ -202,7 +203,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     while (!stop_->requested()) {
       auto elected_at = detail::never;
       try {
-        // on_event may destroy the Leader inside lock(), which releases the lock.
+        // If on_event destroys the Leader inside lock(), self_ is set, and the lock is released.
         if (lock_.lock(begin_round()) && !self_) lead(elected_at);
       } catch (const Error& error) {
         notify_error(error);

@@ -34,10 +34,11 @@ inline constexpr milliseconds first_wait_limit{10'000};
 
 /// Returns how long a round with this `wait_limit` may wait for a lock while it holds a later one.
 ///
-/// Such a wait deadlocks with any caller that follows the lock order, and after a long hold, many
-/// callers have restarted out of order. So the result is zero after the first restart, which makes
-/// the round only try the earlier locks. Further restarts permit a wait, or else a busy lock would
-/// never be acquired. That wait is far shorter than the wait limit of the callers that it blocks.
+/// Such a wait can deadlock with a caller that follows the lock order. A long hold makes many
+/// callers restart at once, and they would all block each other. So after the first restart the
+/// result is zero, and the round only tries the earlier locks. A try never gets a lock that has a
+/// queue, so further restarts permit a wait. That wait is far shorter than `wait_limit`, so that
+/// this round gives up before a caller in lock order does.
 [[nodiscard]] constexpr milliseconds wait_limit_against_order(milliseconds wait_limit) noexcept {
   constexpr auto second_wait_limit = 2 * first_wait_limit;
   constexpr int shortening_factor = 32;

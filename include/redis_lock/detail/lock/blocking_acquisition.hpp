@@ -91,8 +91,9 @@ class BlockingAcquisition : Pinned {
     return arguments;
   }
 
-  /// Does what must precede Backend::acquire(): applies an outage that an earlier caller has met,
-  /// starts the renewer, and pauses if another thread runs exit(). Throws Failure.
+  /// Prepares for Backend::acquire(). If an earlier caller of this lock object found Redis
+  /// unreachable, counts that outage against this call's retry time. Also starts the renewer, and
+  /// pauses if another thread runs exit(). Throws Failure.
   void prepare_request(AcquireArguments<Backend>& arguments) {
     arguments.outage_since = state_.inherit_outage(called_at_);
     requested_at_ = contended_ ? Time::clock::now() : called_at_;
@@ -146,7 +147,8 @@ class BlockingAcquisition : Pinned {
     if (status_ == CallStatus::ended) {
       if (inside_.gate) std::exchange(inside_.gate, nullptr)->leave();
       report_.reset();
-      // In a callback, the destructor of the lock object may have been the one to cancel the call.
+      // The destructor of the lock object cancels calls that come from callbacks. Such a call must
+      // throw, and not look like an ordinary timeout.
       if (!callback_guard_ || !waits_.has_ended()) return;
     }
     const auto message = describe(operation_, dispatcher_.name());  // while the object exists
@@ -194,7 +196,8 @@ class BlockingAcquisition : Pinned {
   std::optional<Time> requested_at_;  // when this caller began to talk to Redis, if it has
   std::optional<Time> acquired_at_;   // when the lock was granted or handed off, if it was
 
-  // In this order, so that on_wait_ended runs outside the gate.
+  // Members are destroyed in reverse order: inside_ leaves the gate before report_ calls
+  // on_wait_ended.
   std::optional<ReentrantCallGuard> callback_guard_;  // set if the call comes from a callback
   std::optional<BlockingWaitReporter> report_;        // set by enter_gate()
   LeaveGate inside_{nullptr};

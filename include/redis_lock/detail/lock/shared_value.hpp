@@ -84,7 +84,7 @@ class SharedValue : Pinned {
   /// or from `compute`. Call it at most once. This caller computes if any of the following holds:
   ///
   /// - No other computation of the value is running.
-  /// - The latest computation began at least the `interval` of its caller ago.
+  /// - The latest computation has outlasted the `interval` that its own caller passed.
   /// - `holds_lock()` returns true, so that this caller has to store the value.
   ///
   /// If `compute` throws, its caller gets the exception, and the next caller computes.

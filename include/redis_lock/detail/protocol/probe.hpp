@@ -69,7 +69,7 @@ struct ProbeResult {
     held,             // no waiter can get the lock now
     free,             // a waiter could get it, and none was woken
     signalled,        // the script has pushed a signal
-    partly_signalled  // it has pushed its maximum of signals, and further permits are free
+    partly_signalled  // the script has pushed 100 signals, and further permits are free
   };
 
   State state = State::held;

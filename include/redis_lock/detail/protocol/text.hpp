@@ -30,7 +30,7 @@ namespace redis_lock::detail {
   return parts;
 }
 
-/// The largest allowed Endpoint::spin. A longer spin would amount to a busy wait.
+/// The largest allowed Endpoint::spin. The setting has no effect, but is still validated.
 inline constexpr std::chrono::microseconds longest_spin{1000};
 
 /// The forms that duration_of() accepts, for an error about a text that it refuses.
