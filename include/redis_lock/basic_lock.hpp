@@ -235,7 +235,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
  protected:
   /// @cond
   using State = detail::LockState<Backend>;
-  explicit BasicLock(std::unique_ptr<State> state) noexcept;
+  explicit BasicLock(State* state) noexcept;  // takes ownership
   ~BasicLock();
 
   [[nodiscard]] State& state() noexcept { return *state_; }

@@ -92,7 +92,14 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")
         ${compile} -stdlib=libc++ ${scoped_lock} -o ${program} -pthread
         $<TARGET_FILE:hiredis::hiredis> -Wl,-rpath,$<TARGET_FILE_DIR:hiredis::hiredis>
       COMMAND_EXPAND_LISTS)
-    set_tests_properties(compile.scoped_lock.libcxx_runs PROPERTIES LABELS compile TIMEOUT 600)
+    set(program ${CMAKE_CURRENT_BINARY_DIR}/shared_client_with_libcxx)
+    add_test(NAME compile.plugins.libcxx CONFIGURATIONS Long
+      COMMAND sh -c "\"$@\" ../integration/second_copy.cpp -shared -fPIC -o '${program}.so' \
+                  && \"$@\" plugins/shared_client.cpp -ldl -o '${program}' && '${program}' '${program}.so'" sh
+        ${compile} -stdlib=libc++ -fvisibility=hidden -pthread
+        $<TARGET_FILE:hiredis::hiredis> -Wl,-rpath,$<TARGET_FILE_DIR:hiredis::hiredis>
+      WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR} COMMAND_EXPAND_LISTS)
+    set_tests_properties(compile.scoped_lock.libcxx_runs compile.plugins.libcxx PROPERTIES LABELS compile TIMEOUT 600)
   else()
     redis_lock_left_out("the tests with libc++" "libc++ (Debian: libc++-dev libc++abi-dev)")
   endif()
@@ -227,6 +234,21 @@ set_tests_properties(compile.light_includes PROPERTIES
   LABELS compile FAIL_REGULAR_EXPRESSION "${heavy}")
 set_tests_properties(compile.light_includes.control PROPERTIES
   LABELS compile PASS_REGULAR_EXPRESSION "${heavy}")
+
+# Only a file that constructs a Client compiles the bulk of the library, which is about 470 KB of code. All classes
+# are checked by g++, which compiles more of what a file does not call; by other compilers in ctest -C Long.
+function(code_size test most_bytes when)
+  add_test(NAME compile.${test} ${when}
+    COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/code_size.sh ${most_bytes} ${CMAKE_CURRENT_BINARY_DIR}/${test}.o
+      ${compile} -O2 ${ARGN} ${CMAKE_CURRENT_SOURCE_DIR}/code_size.cpp COMMAND_EXPAND_LISTS)
+  set_tests_properties(compile.${test} PROPERTIES LABELS compile TIMEOUT 600)
+endfunction()
+code_size(code_size 60000 "")
+if(is_gcc)
+  code_size(code_size.all_classes 180000 "" -DALL_CLASSES)
+else()
+  code_size(code_size.all_classes 180000 "CONFIGURATIONS;Long" -DALL_CLASSES)
+endif()
 
 # Files of C++17 and C++20, with and without a lock, in one program: header-only by clang, and with the definitions
 # compiled once by g++, as its preset has it.

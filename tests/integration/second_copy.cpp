@@ -2,6 +2,8 @@
 
 #include "second_copy.hpp"
 
+#include <mutex>
+
 namespace {
 
 using redis_lock::SharedLock;
@@ -10,7 +12,17 @@ REDIS_LOCK_NOT_ANALYSED void lock(SharedLock& mutex) { mutex.lock(); }
 REDIS_LOCK_NOT_ANALYSED void lock_shared(SharedLock& mutex) { mutex.lock_shared(); }
 bool locked(SharedLock& mutex) { return mutex.locked(); }
 
+std::error_code run_script(const redis_lock::Client& client, const std::string& name,
+                           const char* script) try {
+  redis_lock::Lock mutex{client, name};
+  const std::lock_guard guard{mutex};
+  mutex.guarded_eval(script);
+  return {};
+} catch (const redis_lock::Error& error) {
+  return error.code();
+}
+
 }  // namespace
 
 extern "C" __attribute__((visibility("default")))
-const SecondCopy second_copy{lock, lock_shared, locked};
+const SecondCopy second_copy{lock, lock_shared, locked, run_script};

@@ -63,5 +63,16 @@ TEST_F(TwoCopies, AgreeOnTheThreadThatHoldsALock) {
   EXPECT_EQ(with_second_copy(test), 0);
 }
 
+TEST_F(TwoCopies, CatchTheErrorsOfALockOnTheClientOfTheOther) {
+  const auto test = [&](const SecondCopy& other) {
+    if (other.run_script(client, name, "return 1")) return 1;
+    if (other.run_script(client, name, "return nonsense()") != errc::server_error) return 2;
+    const Client unreachable{"unix:///nonexistent/redis.sock?retry_for=0"};
+    if (other.run_script(unreachable, name, "return 1") != errc::connection_failed) return 3;
+    return Lock{client, name}.locked() ? 4 : 0;
+  };
+  EXPECT_EQ(with_second_copy(test), 0);
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -66,7 +66,7 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
 
   /// Creates a loop that is not running yet. It uses epoll if `may_use_epoll` is true and the
   /// system has epoll, and poll() otherwise.
-  explicit Loop(std::shared_ptr<ThreadPool> threads = std::make_shared<ThreadPool>(),
+  explicit Loop(std::shared_ptr<ThreadPool> threads = new_shared<ThreadPool>(),
                 bool may_use_epoll = true)
       : threads_(std::move(threads)), may_use_epoll_(may_use_epoll) {}
 
@@ -267,7 +267,8 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
         step_ = job.get();
         step_by_ = std::this_thread::get_id();
         guard.unlock();
-        job->advance();
+        // For a plain virtual call, g++ would optimize every kind of Job, even the unused ones.
+        std::invoke(&Job::advance, *job);
         job.reset();  // may destroy the job
         guard.lock();
         step_ = nullptr;

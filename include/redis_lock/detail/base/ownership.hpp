@@ -25,12 +25,34 @@ class Pinned {
   ~Pinned() = default;
 };
 
+/// Deletes `object`, which must point to a T that was created with `new`.
+template <class T>
+void delete_as(const void* object) {
+  delete static_cast<const T*>(object);
+}
+
+/// Whether T derives from a std::enable_shared_from_this.
+template <class T, class = void>
+inline constexpr bool has_shared_from_this = false;
+template <class T>
+inline constexpr bool
+    has_shared_from_this<T, std::void_t<decltype(std::declval<T&>().weak_from_this())>> = true;
+
 /// Creates an object owned by a std::shared_ptr. Unlike std::make_shared, it needs two allocations,
 /// but it saves compiling about 40 functions per type in each file that uses a Lock. Use it for
 /// objects that are not created by every lock().
+///
+/// The deleter is a function pointer. Otherwise a virtual function of the control block would call
+/// ~T(). To devirtualize the destructor of any std::shared_ptr, g++ would then optimize ~T() and
+/// all that it reaches, even in a file that creates no T.
 template <class T, class... Arguments>
 [[nodiscard]] std::shared_ptr<T> new_shared(Arguments&&... arguments) {
-  return std::shared_ptr<T>(new T(std::forward<Arguments>(arguments)...));
+  T* const object = new T(std::forward<Arguments>(arguments)...);
+  if constexpr (has_shared_from_this<T>) {
+    return {object, &delete_as<T>};
+  } else {  // one type of control block serves all these types
+    return {std::shared_ptr<const void>(static_cast<const void*>(object), &delete_as<T>), object};
+  }
 }
 
 /// Keeps a pointer to an object that is never freed, so that leak checkers do not report it.

@@ -66,13 +66,14 @@ template <class State>
 }  // namespace detail
 
 template <class Backend>
-BasicLock<Backend>::BasicLock(std::unique_ptr<State> state) noexcept : state_(state.release()) {}
+BasicLock<Backend>::BasicLock(State* state) noexcept : state_(state) {}
 
 template <class Backend>
 BasicLock<Backend>::~BasicLock() {
-  state_->close();
-  if (state_->is_unused()) {
-    delete state_;
+  const auto entry_points = state_->entry_points();
+  entry_points.close(*state_, true);
+  if (entry_points.is_unused(*state_, false)) {
+    entry_points.destroy(state_);
   } else {
     detail::keep_reachable(state_);
   }
@@ -80,28 +81,30 @@ BasicLock<Backend>::~BasicLock() {
 
 template <class Backend>
 void BasicLock<Backend>::lock() {
-  (void)state_->acquire("lock", detail::never, detail::never);
+  (void)(state_->*state_->entry_points().acquire)("lock", detail::never, detail::never, nullptr,
+                                                  nullptr);
 }
 
 template <class Backend>
 bool BasicLock<Backend>::try_lock() {
-  return state_->acquire("try_lock", detail::Time::min(), detail::never);
+  return acquire_for({"try_lock", detail::Time::min(), detail::never, nullptr});
 }
 
 template <class Backend>
 bool BasicLock<Backend>::acquire_until(const detail::Deadline& deadline) {
-  return state_->acquire("try_lock", deadline, deadline);
+  return acquire_for({"try_lock", deadline, deadline, nullptr});
 }
 
 template <class Backend>
 void BasicLock<Backend>::unlock() noexcept {
-  state_->unlock();
+  state_->entry_points().unlock(*state_);
 }
 
 template <class Backend>
 void BasicLock<Backend>::lock(std::error_code& error) noexcept {
-  detail::without_exceptions(
-      error, [this] { return state_->acquire("lock", detail::never, detail::never); });
+  detail::without_exceptions(error, [this] {
+    return acquire_for({"lock", detail::never, detail::never, nullptr});
+  });
 }
 
 template <class Backend>
@@ -111,7 +114,8 @@ bool BasicLock<Backend>::try_lock(std::error_code& error) noexcept {
 
 template <class Backend>
 void BasicLock<Backend>::unlock(std::error_code& error) noexcept {
-  detail::without_exceptions(error, [this] { return state_->release(), true; });
+  detail::without_exceptions(error,
+                             [this] { return state_->entry_points().release(*state_), true; });
 }
 
 #ifdef __cpp_lib_jthread
@@ -120,7 +124,7 @@ bool BasicLock<Backend>::acquire_unless_stopped(const char* operation,
                                                 const detail::Deadline& deadline,
                                                 const std::stop_token& token) {
   return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
-    return state_->acquire(operation, deadline, deadline, cancellation);
+    return acquire_for({operation, deadline, deadline, cancellation});
   });
 }
 

@@ -103,8 +103,8 @@ class ComputeScope : Pinned {
   auto limits = client.limits(client.slot_of(value_key(client.endpoint(), name)));
   limits.deadline = retry_deadline;
   limits.cancellation = cancellation;
-  return client.run_operation(operation, name, limits, [&](Connection& connection) {
-    auto replies = connection.exchange(commands);
+  return client.run_operation(operation, name, limits, [&](OperationLink& link) {
+    auto replies = link.exchange(commands);
     for (const auto& reply : replies) expect_no_error(reply);
     return replies;
   });
@@ -174,8 +174,8 @@ REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
   refuse_if_computing(operation);
   const auto key = key_of_value();
   AwaitedValue value{key};
-  const bool acquired =
-      state().acquire(operation, deadline, retry_deadline, cancellation, found ? &value : nullptr);
+  const bool acquired = (state().*state().entry_points().acquire)(
+      operation, deadline, retry_deadline, cancellation, found ? &value : nullptr);
   if (found) *found = std::move(value.found);
   return acquired;
 }

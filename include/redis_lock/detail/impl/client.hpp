@@ -2,6 +2,8 @@
 
 // Definitions of client.hpp. A Client is only a handle: ClientState does the work.
 
+#include <memory>
+#include <string>
 #include <utility>
 
 #include <redis_lock/client.hpp>
@@ -9,12 +11,30 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/version_check.hpp>
 #include <redis_lock/detail/lock/client_state.hpp>
+#include <redis_lock/detail/lock/entry_points.hpp>
+#include <redis_lock/detail/lock/lock_state.hpp>
+#include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/uri.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/stats.hpp>
 
 namespace redis_lock {
+namespace detail {
+
+REDIS_LOCK_DEFINITION EntryPoints<ClientState> EntryPoints<ClientState>::of_this_copy() noexcept {
+  const auto create = [](const BackendArguments& access, const std::string& name, Options&& options,
+                         const std::shared_ptr<WaitList>& waits) {
+    return new LockState<SingleServer>(access, name, std::move(options), waits);
+  };
+  const auto send = [](Connection& connection, const Commands& commands) {
+    return connection.exchange(commands);
+  };
+  return {create, &ClientState::run_inline<FunctionRef<bool(Connection&)>>, send,
+          &Connection::check_alive, &ClientState::survive_exit};
+}
+
+}  // namespace detail
 
 REDIS_LOCK_DEFINITION Client::Client(Endpoint endpoint)
     : state_((detail::require_one_version(),
@@ -24,7 +44,7 @@ REDIS_LOCK_DEFINITION Client::Client(const char* uri)
     : Client((detail::require(uri != nullptr, "uri must not be null"), Endpoint::parse(uri))) {}
 
 REDIS_LOCK_DEFINITION Client::~Client() {
-  if (state_) detail::ClientState::survive_exit(state_);
+  if (state_) state_->entry_points().survive_exit(state_);
 }
 
 REDIS_LOCK_DEFINITION Stats Client::stats() const { return state_->counters()->snapshot(); }

@@ -94,7 +94,7 @@ void GuardingLock<Backend>::guarded_set(const std::string& key, std::string_view
 }
 
 REDIS_LOCK_DEFINITION Lock::Lock(Client client, std::string name, Options options)
-    : GuardingLock(std::make_unique<State>(
+    : GuardingLock(detail::new_lock_state(
           detail::BackendArguments{client.state_}, name,
           detail::validated(name, std::move(options), client.state_->is_borrowed()))) {}
 

@@ -45,7 +45,10 @@ REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
   // A callback of one lock may wait for any of the others, or use them. So all waits end before the
   // first callback is awaited, and all callbacks end before the first lock is destroyed.
   for (auto& each : *this) each.state().end_waits();
-  for (auto i = size_; i > 0; --i) locks_[i - 1].state().close();
+  for (auto i = size_; i > 0; --i) {
+    auto& state = locks_[i - 1].state();
+    state.entry_points().close(state, true);
+  }
   destroy(size_);
 }
 

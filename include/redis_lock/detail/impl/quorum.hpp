@@ -51,8 +51,8 @@ namespace detail {
 
 REDIS_LOCK_DEFINITION QuorumLock::QuorumLock(std::vector<Client> nodes, std::string name,
                                              Options options)
-    : BasicLock(std::make_unique<State>(detail::validated_nodes(states_of(nodes)), name,
-                                        detail::validated_for_quorum(name, std::move(options)))) {}
+    : BasicLock(new State(detail::validated_nodes(states_of(nodes)), name,
+                          detail::validated_for_quorum(name, std::move(options)))) {}
 
 REDIS_LOCK_DEFINITION std::vector<std::shared_ptr<detail::ClientState>> QuorumLock::states_of(
     const std::vector<Client>& nodes) {

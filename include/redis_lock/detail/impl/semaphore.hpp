@@ -23,7 +23,7 @@ namespace redis_lock {
 
 REDIS_LOCK_DEFINITION Semaphore::Semaphore(Client client, std::string name, std::size_t permits,
                                            Options options)
-    : BasicLock(std::make_unique<State>(
+    : BasicLock(detail::new_lock_state(
           detail::BackendArguments{client.state_, detail::Keys::Kind::permit, permits}, name,
           detail::validated_for_permits(name, permits, std::move(options)))),
       permits_(permits) {}

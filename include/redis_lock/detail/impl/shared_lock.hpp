@@ -113,9 +113,9 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   /// because a callback may add a state meanwhile by calling unlock_shared().
   [[nodiscard]] bool close_all(Time until) noexcept {
     for (std::size_t i = 0; auto* const state = at(i); ++i)
-      state->close(Time::clock::now() < until);
+      state->entry_points().close(*state, Time::clock::now() < until);
     for (std::size_t i = 0; auto* const state = at(i); ++i) {
-      if (!state->is_unused()) return false;
+      if (!state->entry_points().is_unused(*state, false)) return false;
     }
     return true;
   }
@@ -124,15 +124,16 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   struct Entry {
     std::uint64_t thread;            // the number of the assigned thread; 0 if unassigned
     std::weak_ptr<const void> life;  // expires when the assigned thread finishes
-    std::unique_ptr<State> state;
+    std::shared_ptr<State> state;
   };
   using States = std::vector<Entry>;
 
   /// Returns a new reader state that shares the writer's name, options and list of waits. Its
   /// acquisitions take an unconfirmed release of the writer into account.
-  [[nodiscard]] std::unique_ptr<State> make_state() const {
-    auto state = std::make_unique<State>(access_, writer_.name(), writer_.options(),
-                                         writer_.process().pending_waits);
+  [[nodiscard]] std::shared_ptr<State> make_state() const {
+    std::shared_ptr<State> state{new_lock_state(access_, writer_.name(), Options{writer_.options()},
+                                                writer_.process().pending_waits),
+                                 writer_.entry_points().destroy};
     state->siblings.releasing = [&writer = writer_] { return writer.releasing(); };
     return state;
   }
@@ -177,13 +178,13 @@ class ThreadReaderGuard : Pinned {
 }  // namespace detail
 
 REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Options options)
-    : GuardingLock(std::make_unique<State>(
+    : GuardingLock(detail::new_lock_state(
           detail::BackendArguments{client.state_, detail::Keys::Kind::writing}, name,
           detail::validated_for_shared(name, std::move(options)))),
       readings_(*new detail::ProcessLocal<detail::ReaderStates>(
           [&writer = state(),
            access = detail::BackendArguments{client.state_, detail::Keys::Kind::reading}] {
-            return std::make_shared<detail::ReaderStates>(access, writer);
+            return detail::new_shared<detail::ReaderStates>(access, writer);
           })) {
   // The functions do not capture `this`, because the states may survive this object during exit().
   state().siblings.refuse_holder = [&reader_states = readings_](const char* operation) {
@@ -200,9 +201,9 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
 REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
   const auto& endpoint = state().backend().client().endpoint();
   const auto until = detail::after(detail::Time::clock::now(), endpoint.command_timeout);
-  state().close();
+  state().entry_points().close(state(), true);
   const bool is_read = readings_.is_this_process() && !readings_->close_all(until);
-  if (state().is_unused(is_read)) delete &readings_;
+  if (state().entry_points().is_unused(state(), is_read)) delete &readings_;
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::refuse_writer(const char* operation) const {
@@ -214,12 +215,13 @@ REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
                                                       const detail::Deadline& retry_deadline) {
   if (deadline.at() == detail::never) refuse_writer(operation);
   const detail::ThreadReaderGuard mine{readings_};
-  return mine->acquire(operation, deadline, retry_deadline);
+  return (*mine.*mine->entry_points().acquire)(operation, deadline, retry_deadline, nullptr,
+                                               nullptr);
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::unlock_shared() noexcept {
   const detail::ThreadReaderGuard mine{readings_, true};
-  mine->unlock();
+  mine->entry_points().unlock(*mine);
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::lock_shared(std::error_code& error) noexcept {
@@ -234,7 +236,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::try_lock_shared(std::error_code& error) n
 REDIS_LOCK_DEFINITION void SharedLock::unlock_shared(std::error_code& error) noexcept {
   detail::without_exceptions(error, [this] {
     const detail::ThreadReaderGuard mine{readings_, true};
-    return mine->release(), true;
+    return mine->entry_points().release(*mine), true;
   });
 }
 
@@ -244,7 +246,8 @@ REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared_unless_stopped(
   if (deadline.at() == detail::never) refuse_writer(operation);
   const detail::ThreadReaderGuard mine{readings_};
   return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
-    return mine->acquire(operation, deadline, deadline, cancellation);
+    return (*mine.*mine->entry_points().acquire)(operation, deadline, deadline, cancellation,
+                                                 nullptr);
   });
 }
 
@@ -270,7 +273,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::reset(std::string_view holder) {
 }
 
 REDIS_LOCK_DEFINITION ReadLock::ReadLock(Client client, std::string name, Options options)
-    : BasicLock(std::make_unique<State>(
+    : BasicLock(detail::new_lock_state(
           detail::BackendArguments{client.state_, detail::Keys::Kind::reading}, name,
           detail::validated_for_shared(name, std::move(options)))) {}
 

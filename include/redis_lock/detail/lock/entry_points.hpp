@@ -1,0 +1,98 @@
+#pragma once
+
+// The function pointers through which the public classes call the bulk of the library's code.
+
+#include <memory>
+#include <string>
+
+#include <redis_lock/detail/base/async_wait.hpp>
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/options.hpp>
+
+namespace redis_lock::detail {
+
+struct AwaitedValue;
+struct BackendArguments;
+class Cancellation;
+class ClientState;
+class Connection;
+struct Lease;
+template <class Backend>
+class LockState;
+struct OperationLimits;
+class SingleServer;
+
+/// Pointers to the functions of a `State` that reach most of the library's code. `State` is a
+/// LockState or the ClientState, and each such object holds its own table.
+///
+/// In the header-only form, the compiler generates every function that a source file can reach by
+/// name. A direct call of LockState::acquire() reaches the connections, the I/O loop and the
+/// failover code. A call through this table reaches nothing. Only the constructors of the states
+/// name the entries, and the constructor of a LockState is itself an entry of the ClientState. So
+/// only a file that constructs a Client compiles all that code, and a lock runs in the copy of the
+/// library that made its Client. The tests compile.code_size* detect a direct call.
+///
+/// That file compiles every entry, even if the program never calls it. So a function gets an entry
+/// only if nearly every program needs the function. Rarer ones, such as extend(), are compiled
+/// where they are used, and reach Redis through ClientState::run_operation().
+///
+/// Virtual functions would not do, because g++ compiles their likely targets in order to inline
+/// them. A static table would not either: the dynamic linker may merge the tables of two plug-ins.
+template <class State>
+struct EntryPoints {
+  /// A pointer to the member itself, so that the path of lock() has no further frame.
+  bool (State::*acquire)(const char* operation, const Deadline& deadline,
+                         const Deadline& retry_deadline, Cancellation*, AwaitedValue*);
+  void (*release)(State&);
+  void (*unlock)(State&);
+  void (*close)(State&, bool may_wait);
+  bool (*is_unused)(State&, bool has_used_part);
+  void (*destroy)(const void* state);
+  void (*report_loss)(const State&, const std::shared_ptr<Lease>&);
+
+  /// Returns the table of this copy of the library.
+  [[nodiscard]] static EntryPoints of_this_copy() noexcept {
+    return {
+        &State::acquire,
+        [](State& state) { state.release(); },
+        [](State& state) { state.unlock(); },
+        [](State& state, bool may_wait) { state.close(may_wait); },
+        [](State& state, bool has_used_part) { return state.is_unused(has_used_part); },
+        &delete_as<State>,
+        [](const State& state, const std::shared_ptr<Lease>& lease) { state.report_loss(lease); }};
+  }
+};
+
+/// The entry points of a Client.
+template <>
+struct EntryPoints<ClientState> {
+  /// Creates the state of a lock object. If `waits` is null, the state gets its own WaitList.
+  LockState<SingleServer>* (*new_lock_state)(const BackendArguments&, const std::string& name,
+                                             Options&&, const std::shared_ptr<WaitList>& waits);
+  bool (ClientState::*run)(const OperationLimits&, const FunctionRef<bool(Connection&)>& work);
+  Replies (*exchange)(Connection&, const Commands&);
+  void (Connection::*check_alive)();
+  void (*survive_exit)(const std::shared_ptr<ClientState>&) noexcept;
+
+  /// Returns the table of this copy of the library. Defined in impl/client.hpp.
+  [[nodiscard]] static EntryPoints of_this_copy() noexcept;
+};
+
+/// Returns the table through which to call an object that holds the table `stored`.
+///
+/// With libc++, a shared library with hidden symbols cannot catch the Error or Failure of another
+/// copy of redis_lock, because their types are compared by address. So there, each copy calls its
+/// own functions, and each source file compiles them.
+template <class State>
+[[nodiscard]] EntryPoints<State> for_calling_copy(
+    [[maybe_unused]] const EntryPoints<State>& stored) noexcept {
+#ifdef _LIBCPP_VERSION
+  return EntryPoints<State>::of_this_copy();
+#else
+  return stored;
+#endif
+}
+
+}  // namespace redis_lock::detail
