@@ -71,7 +71,7 @@ class CallbackReceiver final : public WaitReceiver {
     if (!outcome) return;
     try {
       auto guard = guard_of(lock_, *outcome);
-      completion_scope.begin_callback();
+      completion_scope.on_callback_starting();
       (*done_)(outcome->error ? &*outcome->error : nullptr, std::move(guard));
     } catch (...) {  // exceptions from callbacks are ignored; the guard has released the lock
     }

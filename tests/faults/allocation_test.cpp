@@ -416,7 +416,7 @@ TEST(RenewalWithoutMemory, LeavesNoLeaseInFlight) {
   lease->certain = 3s;
   constexpr auto left = 1200ms;  // so the renewal is due at once
   lease->expires_at = redis_lock::detail::Time::clock::now() + left;
-  lease->renewed_until = redis_lock::detail::never;
+  lease->stop_renewing_at = redis_lock::detail::never;
   {
     const ShortageElsewhere shortage;
     others_fail = false;
@@ -426,8 +426,8 @@ TEST(RenewalWithoutMemory, LeavesNoLeaseInFlight) {
     EXPECT_TRUE(others_fail);
   }
   EXPECT_TRUE(eventually([&] { return lease->is_lost(); }));
-  EXPECT_FALSE(lease->in_flight) << "unlock() would wait for ever";
-  EXPECT_NE(lease->shortest_in_doubt.load(), milliseconds::max());
+  EXPECT_FALSE(lease->is_renewal_in_flight) << "unlock() would wait for ever";
+  EXPECT_NE(lease->shortest_extension_in_doubt.load(), milliseconds::max());
 }
 
 TEST(QuorumWithoutMemory, OpensConnectionsAfterwards) {

@@ -112,7 +112,7 @@ TEST(HeldLocksOneByOne, AreReportedOnceThoughScanRepeatsAKey) {
 }
 
 TEST(HeldLocksOfACluster, HaveTheNamesThatTheirUsersGaveThem) {
-  using redis_lock::detail::name_under;
+  using redis_lock::detail::lock_name_of_key;
   for (const auto& [key, name] : {std::pair{"{a}", "a"},
                                   {"{a}b", "{a}b"},
                                   {"{a}{b}", "{a}{b}"},
@@ -122,14 +122,14 @@ TEST(HeldLocksOfACluster, HaveTheNamesThatTheirUsersGaveThem) {
                                   {"{a{}b{c}}", "a{}b{c}"},
                                   {"{{}{a}}", "{}{a}"},
                                   {"{x{y}", "x{y"}})
-    EXPECT_EQ(name_under(key, true), name);
-  EXPECT_EQ(name_under("{a}", false), "{a}");
-  EXPECT_EQ(name_under("{a}", true, "{app}:"), "{a}") << "the tag is in the prefix";
+    EXPECT_EQ(lock_name_of_key(key, true), name);
+  EXPECT_EQ(lock_name_of_key("{a}", false), "{a}");
+  EXPECT_EQ(lock_name_of_key("{a}", true, "{app}:"), "{a}") << "the tag is in the prefix";
   const redis_lock::detail::LockKeys keys{"lock:", "lock-signal:", "lock-fence:", true};
   for (const auto* foreign : {"lock:foo", "lock:{}", "lock:{}x}", "lock:}", "lock:{"})
-    EXPECT_FALSE(keys.may_have(foreign)) << foreign;
+    EXPECT_FALSE(keys.may_be_lock(foreign)) << foreign;
   for (const auto* own : {"lock:{foo}", "lock:a{b}c", "lock:{{}}", "lock:{a}b}"})
-    EXPECT_TRUE(keys.may_have(own)) << own;
+    EXPECT_TRUE(keys.may_be_lock(own)) << own;
 }
 
 TEST(KeyspaceWalk, ScansOnceForAllKindsOfLocks) {

@@ -266,7 +266,7 @@ TEST_F(CallbackOrder, ALateErrorIsReportedAndItsReceiverDestroyedOnACallbackThre
                          const redis_lock::Error&) { reported_by = std::this_thread::get_id(); };
   destroyed_by = std::thread::id{};
   const auto dispatcher = observe(options);
-  auto receiver = dispatcher->late_receiver();
+  auto receiver = dispatcher->on_error_for_deferred_unlock();
   options = {};
   dispatcher->close();
   EXPECT_EQ(destroyed_by.load(), std::thread::id{}) << "the release may still need it";

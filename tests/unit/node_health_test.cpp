@@ -10,46 +10,47 @@ using namespace redis_lock::detail;
 TEST(NodeHealth, KeepsAFailuresStartAndItsLatestText) {
   NodeHealth health;
   EXPECT_FALSE(health.failure());
-  health.failed(RequestKind::release, Failure{errc::server_error, "NOPERM one"});
+  health.record_failure(RequestKind::release, Failure{errc::server_error, "NOPERM one"});
   const auto first = health.failure();
   ASSERT_TRUE(first);
   EXPECT_EQ(first->text, "releasing: NOPERM one");
-  health.failed(RequestKind::release, Failure{errc::timed_out, "two"});
+  health.record_failure(RequestKind::release, Failure{errc::timed_out, "two"});
   const auto second = health.failure();
   ASSERT_TRUE(second);
   EXPECT_EQ(second->text, "releasing: two");
   EXPECT_EQ(second->code, errc::timed_out);
-  EXPECT_EQ(second->since, first->since);
+  EXPECT_EQ(second->failing_since, first->failing_since);
 }
 
 TEST(NodeHealth, ForgetsALackOfRightsWhenThatRequestWorks) {
   NodeHealth health;
-  health.failed(RequestKind::release, Failure{errc::server_error, "NOPERM"});
-  health.worked(RequestKind::vote);
+  health.record_failure(RequestKind::release, Failure{errc::server_error, "NOPERM"});
+  health.record_success(RequestKind::vote);
   EXPECT_TRUE(health.failure());
-  health.worked(RequestKind::release);
+  health.record_success(RequestKind::release);
   EXPECT_FALSE(health.failure());
 }
 
 TEST(NodeHealth, ForgetsWhatEndsByItselfWhenTheNodeVotes) {
   NodeHealth health;
   for (const auto request : {RequestKind::wait, RequestKind::extend}) {
-    health.failed(request, Failure{errc::server_error, "LOADING", Failure::Kind::transient});
+    health.record_failure(request,
+                          Failure{errc::server_error, "LOADING", Failure::Kind::transient});
     EXPECT_TRUE(health.failure());
-    health.worked(RequestKind::vote);
+    health.record_success(RequestKind::vote);
     EXPECT_FALSE(health.failure()) << "it may not be asked to wait or extend for long";
   }
 }
 
 TEST(NodeHealth, ReportsFirstThatANodeIsUnreachable) {
   NodeHealth health;
-  health.failed(RequestKind::vote, Failure{errc::connection_failed, "closed"});
-  const auto since = health.failure()->since;
-  health.failed(RequestKind::connect, Failure{errc::connection_failed, "refused"});
+  health.record_failure(RequestKind::vote, Failure{errc::connection_failed, "closed"});
+  const auto since = health.failure()->failing_since;
+  health.record_failure(RequestKind::connect, Failure{errc::connection_failed, "refused"});
   const auto failure = health.failure();
   ASSERT_TRUE(failure);
   EXPECT_EQ(failure->text, "connecting: refused");
-  EXPECT_EQ(failure->since, since) << "of the earliest";
+  EXPECT_EQ(failure->failing_since, since) << "of the earliest";
 }
 
 TEST(NodeHealth, CountsNoErrorsThatTheProtocolExpects) {

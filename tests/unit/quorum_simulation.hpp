@@ -313,7 +313,7 @@ class QuorumSimulation {
     to.arrives = std::max(to.arrives + microseconds{1}, now_ + to.way + between({}, to.way / 10));
     const Sent sent{request, p, to.number};
     events_.push({to.arrives, count_++, [=, this] { arrive(i, sent); }});
-    const auto wait = std::min<Duration>(request.wait, probe_interval);
+    const auto wait = std::min<Duration>(request.blpop_timeout, probe_interval);
     in(wait + 8 * to.way + milliseconds{20}, [=, this] { check_timeout(i, sent); });
     in(wait + milliseconds{2000}, [=, this] {
       if (is_owed(i, sent) && nodes_[i].is_frozen) cut(p, i);
@@ -333,7 +333,7 @@ class QuorumSimulation {
     if (process.is_paused)
       return schedule(sent.process, now_, [=, this] { check_timeout(i, sent); });
     if (!is_owed(i, sent)) return;
-    const auto end = sent.request.sent + sent.request.wait;
+    const auto end = sent.request.sent + sent.request.blpop_timeout;
     if (now_ < end && !nodes_[i].is_frozen)
       return in(probe_interval, [=, this] { check_timeout(i, sent); });
     process.leases.on_overdue(i);
@@ -374,7 +374,7 @@ class QuorumSimulation {
         if (now_ >= node.signal_until) {
           node.line.push_back(sent);
           monitor(i, sent);
-          return in(request.wait, [=, this] { end_wait(i, sent); });
+          return in(request.blpop_timeout, [=, this] { end_wait(i, sent); });
         }
         node.signal_until = {};
         [[fallthrough]];

@@ -214,7 +214,7 @@ class WaiterOnNodes : public ThreeNodes {
 
 TEST_F(WaiterOnNodes, KeepsItsPositionIfItsReadsMeetHandOffs) {
   const auto wait = queue();
-  EXPECT_GT(wait.wait, 1h);
+  EXPECT_GT(wait.blpop_timeout, 1h);
   EXPECT_EQ(wait.lease, 4500ms) << "a claim";
   EXPECT_EQ(leases.next_advance_at(), start + 3001ms);
   read({"second", "", ""}, leases.next_advance_at());
@@ -351,7 +351,7 @@ TEST_F(WaiterOnNodes, YieldsToAFreshClaimOnALaterNode) {
 TEST_F(WaiterOnNodes, LetsTheNodeEndItsWaitAtTheDeadline) {
   leases.waiter().set_deadline(start + 101ms, start);
   const auto wait = queue();
-  EXPECT_EQ(wait.wait, 100ms);
+  EXPECT_EQ(wait.blpop_timeout, 100ms);
   leases.advance(start + 101ms);
   answer(0, wait, refusal, start + 103ms);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::idle);

@@ -33,7 +33,7 @@ std::shared_ptr<Lease> begin_lease(std::chrono::milliseconds expire,
       std::make_shared<EventDispatcher>(std::make_shared<Counters>(), "name", options);
   lease->certain = expire;
   lease->expires_at = Time::clock::now() + expire;
-  lease->renewed_until = never;
+  lease->stop_renewing_at = never;
   return lease;
 }
 
@@ -58,7 +58,7 @@ TEST(RenewalThread, MayDestroyTheLastClientWithALease) {
   redis_lock::Options options;
   options.on_error = [client = std::move(client)](const redis_lock::Error&) {};
   auto lease = begin_lease(100ms, options);
-  lease->renewed_until = Time::min();
+  lease->stop_renewing_at = Time::min();
   options = {};
   renewer->start();
   renewer->watch(lease);
@@ -103,7 +103,7 @@ TEST(LossReason, KeepsTheFirstReportedValue) {
   Lease lease;
   lease.expires_at = Time::clock::now();
   EXPECT_EQ(lease.loss_reason(), redis_lock::LossReason::expired);
-  lease.in_flight = true;  // alone, that would make Redis unreachable
+  lease.is_renewal_in_flight = true;  // alone, that would make Redis unreachable
   EXPECT_EQ(lease.loss_reason(), redis_lock::LossReason::expired);
   EXPECT_FALSE(lease.owned());
 }
@@ -121,7 +121,7 @@ std::shared_ptr<Lease> renew_until_lost(const std::function<void(Lease&, Time)>&
       [&](const auto& batch, Time limit) { extend(*batch.front(), limit); }};
   renewals.renewer->start();
   auto lease = begin_lease(1100ms, options);
-  lease->renew_by = Time::clock::now();
+  lease->extra_renewal_at = Time::clock::now();
   renewals.renewer->watch(lease);
   EXPECT_EQ(lost.get_future().wait_for(10s), std::future_status::ready);
   renewals.stop();
@@ -139,7 +139,8 @@ TEST(FailedRenewal, ThatWasCutOffKeepsTheEarlierReason) {
     renewed.latest_renewal = {{}, false, failures == 2 ? refusal : unconnected};
   });
   EXPECT_GE(failures, 3);
-  EXPECT_EQ(lease->latest_failure()->text, refusal.what()) << "not what the end of the lease cut";
+  EXPECT_EQ(lease->latest_renewal_failure()->text, refusal.what())
+      << "not what the end of the lease cut";
 }
 
 TEST(LateRenewal, IsALoss) {
@@ -186,7 +187,7 @@ TEST(Renewal, IsNotHeldUpByAnotherServer) {
   }
   const Time before = other->expires_at;
   EXPECT_TRUE(eventually([&] { return other->expires_at.load() > before; }));
-  EXPECT_TRUE(silent->in_flight);
+  EXPECT_TRUE(silent->is_renewal_in_flight);
   renewer->stop();
   loop->stop();
 }

@@ -309,8 +309,8 @@ std::optional<WaiterCounts> count_waiters(const Target& target, std::string& fai
       const auto waiters = count.get();
       known = known && waiters;
       for (const auto& [name, number] : waiters.value_or(WaiterCounts{}))
-        all[{name.first, detail::name_under(name.second, servers->topology().is_cluster(),
-                                            target.key_prefix)}] += number;
+        all[{name.first, detail::lock_name_of_key(name.second, servers->topology().is_cluster(),
+                                                  target.key_prefix)}] += number;
     }
     if (known) return all;
     failure_reason = "some clients block for longer than they were watched";

@@ -24,10 +24,10 @@ class WaitList : Pinned {
    public:
     virtual ~Member() = default;
     /// Ends the wait because its owner is being destroyed. Does not block for long.
-    virtual void end() noexcept = 0;
-    /// Called after end(). Blocks while an application callback of this wait is running and uses
-    /// the list's owner (a lock object or an event loop). Does not block if called from that
-    /// callback. The default implementation does nothing.
+    virtual void cancel_for_destruction() noexcept = 0;
+    /// Called after cancel_for_destruction(). Blocks while an application callback of this wait is
+    /// running and uses the list's owner (a lock object or an event loop). Does not block if called
+    /// from that callback. The default implementation does nothing.
     virtual void await_callback() noexcept {}
   };
 
@@ -53,7 +53,7 @@ class WaitList : Pinned {
     const auto all = std::exchange(members_, {});
     guard.unlock();
     for (const auto& [address, each] : all) {
-      if (const auto member = each.lock()) member->end();
+      if (const auto member = each.lock()) member->cancel_for_destruction();
     }
     for (const auto& [address, each] : all) {
       if (const auto member = each.lock()) member->await_callback();
@@ -97,7 +97,7 @@ class ReentrantCallGuard : Pinned {
  private:
   struct Member final : WaitList::Member {
     /// Cancels the blocking call, unless it has already returned.
-    void end() noexcept override {
+    void cancel_for_destruction() noexcept override {
       const std::lock_guard guard{mutex};
       if (cancellation) cancellation->request();
     }
@@ -129,14 +129,14 @@ class PendingAcquisition : public WaitList::Member {
   virtual void cancel() noexcept = 0;
   /// Returns the outcome of the wait, at most once. Returns nothing if there is no outcome yet: the
   /// receiver will then be called again. If the lock was acquired, the calling thread becomes its
-  /// holder, and the destructor of the lock object waits for received(), unless that destructor
-  /// runs on this thread. Call take() through CompletionScope.
-  [[nodiscard]] virtual std::optional<WaitOutcome> take() noexcept = 0;
-  /// Records that the application's callback is about to run with the outcome from take().
-  virtual void begin_callback() noexcept = 0;
-  /// Records that the outcome from take() has been delivered, so that the lock object may be
-  /// destroyed.
-  virtual void received() noexcept = 0;
+  /// holder, and the destructor of the lock object waits for on_outcome_delivered(), unless that
+  /// destructor runs on this thread. Call take_outcome() through CompletionScope.
+  [[nodiscard]] virtual std::optional<WaitOutcome> take_outcome() noexcept = 0;
+  /// Records that the application's callback is about to run with the outcome from take_outcome().
+  virtual void on_callback_starting() noexcept = 0;
+  /// Records that the outcome from take_outcome() has been delivered, so that the lock object may
+  /// be destroyed.
+  virtual void on_outcome_delivered() noexcept = 0;
 };
 
 /// Scope in which a receiver takes the outcome of an asynchronous wait and hands it to the
@@ -145,14 +145,15 @@ class PendingAcquisition : public WaitList::Member {
 class CompletionScope : Pinned {
  public:
   /// Takes the outcome of the wait `from`, if it has one, and stores it in `outcome`.
-  explicit CompletionScope(PendingAcquisition& from) noexcept : outcome(from.take()), from_(from) {}
+  explicit CompletionScope(PendingAcquisition& from) noexcept
+      : outcome(from.take_outcome()), from_(from) {}
   ~CompletionScope() {
-    if (outcome) from_.received();
+    if (outcome) from_.on_outcome_delivered();
   }
 
   /// Records that the application's callback is about to run. Call it immediately before the
   /// callback.
-  void begin_callback() const noexcept { from_.begin_callback(); }
+  void on_callback_starting() const noexcept { from_.on_callback_starting(); }
 
   /// The outcome of the wait. If it is empty, there is none yet, and the receiver will be called
   /// again.

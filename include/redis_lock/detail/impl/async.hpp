@@ -17,7 +17,8 @@ namespace redis_lock {
 template <class Backend>
 std::weak_ptr<detail::PendingAcquisition> BasicLock<Backend>::begin_to_wait(
     detail::Time deadline, std::shared_ptr<detail::WaitReceiver> receiver) {
-  return detail::AsyncAcquisition<Backend>::begin(state_->process(), deadline, std::move(receiver));
+  return detail::AsyncAcquisition<Backend>::create_and_start(state_->process(), deadline,
+                                                             std::move(receiver));
 }
 
 }  // namespace redis_lock

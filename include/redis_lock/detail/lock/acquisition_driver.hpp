@@ -94,7 +94,7 @@ struct AcquisitionDriver {
   template <class Link>
   std::optional<Time> failed(Link& link) const {
     link.set_progress(acquisition.progress());
-    if (link.must_undo()) undo(link);
+    if (link.must_undo()) release_untrusted_attempt(link);
     if (next_id && acquisition.is_stopping()) {
       acquisition.replace_id(*next_id);  // queues the release of the old id
       return std::nullopt;
@@ -107,7 +107,7 @@ struct AcquisitionDriver {
   /// Releases whatever an attempt on a borrowed context may have acquired, because the replies to
   /// the attempt cannot be trusted.
   template <class Link>
-  void undo(Link& link) const {
+  void release_untrusted_attempt(Link& link) const {
     try {
       (void)evaluate(link, acquisition.release_call());
     } catch (const Failure&) {  // the lock expires; the caller reports the original failure

@@ -42,16 +42,20 @@ class BlockingAcquisition : Pinned {
   /// `operation` is the function name for error messages. `cancellation` may be null.
   BlockingAcquisition(LocalState<Backend>& state, const char* operation, const Deadline& deadline,
                       Cancellation* cancellation)
-      : state_(state), operation_(operation), deadline_(deadline), cancellation_(cancellation) {
+      : state_(state),
+        operation_name_(operation),
+        deadline_(deadline),
+        cancellation_(cancellation) {
     if (!is_in_callback_ || !may_continue()) return;
     // The destructor of the lock object waits for callbacks, so it must be able to end this call.
-    cancellation_ = callback_guard_.emplace(state.pending_waits, cancellation).cancellation();
+    cancellation_ = reentrant_call_guard_.emplace(state.pending_waits, cancellation).cancellation();
     prepare_for_destruction();
   }
 
   /// Returns false if an earlier step has ended the wait, or if the lock object is closed.
   [[nodiscard]] bool may_continue() noexcept {
-    if (status_ == CallStatus::running && waits_.has_ended()) status_ = CallStatus::closed;
+    if (status_ == CallStatus::running && pending_waits_.has_ended())
+      status_ = CallStatus::object_closed;
     return status_ == CallStatus::running;
   }
 
@@ -64,16 +68,16 @@ class BlockingAcquisition : Pinned {
   /// Blocks until it is this caller's turn among the callers of the lock object. Ends the wait at
   /// the deadline, or on cancellation.
   void enter_gate() {
-    report_.emplace(state_.dispatcher);
-    life_of_thread_ = &system::life_of_this_thread();
+    end_reporter_.emplace(state_.dispatcher);
+    thread_lifetime_token_ = &system::life_of_this_thread();
     contended_ = !state_.gate.try_enter();
     called_at_ = Time::clock::now();
     const auto abandon_turn = [this] { state_.abandon_turn(true); };
     if (contended_ &&
         !(deadline_.at() > called_at_ &&
           state_.gate.enter(deadline_, cancellation_, FunctionRef<void()>{abandon_turn})))
-      return give_up();
-    inside_.gate = &state_.gate;
+      return end_as_timed_out_or_cancelled();
+    leave_gate_guard_.gate = &state_.gate;
   }
 
   /// Takes over the lock if the previous holder has handed it off, and returns whether it did.
@@ -97,7 +101,7 @@ class BlockingAcquisition : Pinned {
   void prepare_request(AcquireArguments<Backend>& arguments) {
     arguments.outage_since = state_.inherit_outage(called_at_);
     requested_at_ = contended_ ? Time::clock::now() : called_at_;
-    if (state_.loss_reporter) state_.loss_reporter->start();
+    if (state_.renewer_if_needed) state_.renewer_if_needed->start();
     ExitState::wait_for_possible_exit(cancellation_);
   }
 
@@ -107,12 +111,12 @@ class BlockingAcquisition : Pinned {
     state_.outage.clear();
     contended_ = contended_ || arguments.contended;
     if (arguments.awaited && arguments.awaited->found) {
-      report_->succeed();
-      status_ = CallStatus::ended;
+      end_reporter_->succeed();
+      status_ = CallStatus::ended_without_lock;
     } else if (is_granted) {
-      acquired_at_ = state_.take(std::move(lease));
+      acquired_at_ = state_.adopt_granted_lease(std::move(lease));
     } else {
-      give_up();
+      end_as_timed_out_or_cancelled();
     }
   }
 
@@ -120,21 +124,21 @@ class BlockingAcquisition : Pinned {
   /// the call was cancelled or the lock object is closed, which may have caused the Failure.
   void on_failure(const Failure& failure, const AcquireArguments<Backend>& arguments) {
     if (!may_continue()) return;
-    if (cancellation_ && cancellation_->requested()) return give_up();
+    if (cancellation_ && cancellation_->requested()) return end_as_timed_out_or_cancelled();
     if (requested_at_)
       state_.record_outage(failure, *requested_at_, arguments.outage_since,
                            arguments.retry_deadline);
-    throw report_->fail(error_of(operation_, dispatcher_.name(), failure));
+    throw end_reporter_->fail(error_of(operation_name_, dispatcher_.name(), failure));
   }
 
   /// Makes the calling thread the holder, which stays inside the gate. Then notifies on_event,
   /// which may destroy the lock object.
   void hold() {
-    report_->succeed();
-    inside_.gate = nullptr;
+    end_reporter_->succeed();
+    leave_gate_guard_.gate = nullptr;
     const auto waited = *acquired_at_ - called_at_;
-    if (const auto lease =
-            state_.hold_by_thread(called_at_, *acquired_at_, contended_, *life_of_thread_))
+    if (const auto lease = state_.mark_held_by_this_thread(called_at_, *acquired_at_, contended_,
+                                                           *thread_lifetime_token_))
       lease->dispatcher->notify({Event::Kind::acquired, {}, lease->id, waited});
   }
 
@@ -144,16 +148,16 @@ class BlockingAcquisition : Pinned {
   /// During exit(), an exception could abort the program. So the call first waits as if the lock
   /// were held, and returns normally at its deadline or its cancellation.
   void end_without_lock() {
-    if (status_ == CallStatus::ended) {
-      if (inside_.gate) std::exchange(inside_.gate, nullptr)->leave();
-      report_.reset();
+    if (status_ == CallStatus::ended_without_lock) {
+      if (leave_gate_guard_.gate) std::exchange(leave_gate_guard_.gate, nullptr)->leave();
+      end_reporter_.reset();
       // The destructor of the lock object cancels calls that come from callbacks. Such a call must
       // throw, and not look like an ordinary timeout.
-      if (!callback_guard_ || !waits_.has_ended()) return;
+      if (!reentrant_call_guard_ || !pending_waits_.has_ended()) return;
     }
-    const auto message = describe(operation_, dispatcher_.name());  // while the object exists
+    const auto message = describe(operation_name_, dispatcher_.name());  // while the object exists
     if (acquired_at_) (void)state_.release(state_.latest, true);
-    if (std::exchange(inside_.gate, nullptr)) state_.abandon_turn(true);
+    if (std::exchange(leave_gate_guard_.gate, nullptr)) state_.abandon_turn(true);
     if (ExitState::has_begun() && !is_in_callback_) {
       const auto now = Time::clock::now();
       sleep_until(std::clamp(deadline_.at(), now, now + longest_block_at_exit), cancellation_);
@@ -166,41 +170,41 @@ class BlockingAcquisition : Pinned {
  private:
   enum class CallStatus : unsigned char {
     running,
-    ended,  // by the deadline, a cancellation or the awaited value
-    closed  // the lock object is being destroyed, or is gone
+    ended_without_lock,  // by the deadline, a cancellation or the awaited value
+    object_closed        // the lock object is being destroyed, or is gone
   };
 
   /// How long a call on a closed lock object blocks during exit() before it throws.
   static constexpr milliseconds longest_block_at_exit{10'000};
 
   /// Ends the wait as cancelled or timed out.
-  void give_up() noexcept {
-    (void)report_->give_up(contended_, cancellation_);
-    status_ = CallStatus::ended;
+  void end_as_timed_out_or_cancelled() noexcept {
+    (void)end_reporter_->record_timeout_or_cancellation(contended_, cancellation_);
+    status_ = CallStatus::ended_without_lock;
   }
 
   LocalState<Backend>& state_;
-  const WaitList& waits_ = *state_.pending_waits;
+  const WaitList& pending_waits_ = *state_.pending_waits;
   const EventDispatcher& dispatcher_ = *state_.dispatcher;
-  /// The owners of waits_ and dispatcher_. Null until prepare_for_destruction().
+  /// The owners of pending_waits_ and dispatcher_. Null until prepare_for_destruction().
   std::pair<std::shared_ptr<WaitList>, std::shared_ptr<EventDispatcher>> kept_alive_;
-  const char* const operation_;
+  const char* const operation_name_;
   const Deadline& deadline_;
   Cancellation* cancellation_;
   const bool is_in_callback_ = state_.this_thread.is_in_callback();
 
   CallStatus status_ = CallStatus::running;
   bool contended_ = false;  // true if another acquisition held or wanted the lock
-  const std::shared_ptr<const void>* life_of_thread_ = nullptr;
+  const std::shared_ptr<const void>* thread_lifetime_token_ = nullptr;
   Time called_at_{};
   std::optional<Time> requested_at_;  // when this caller began to talk to Redis, if it has
   std::optional<Time> acquired_at_;   // when the lock was granted or handed off, if it was
 
-  // Members are destroyed in reverse order: inside_ leaves the gate before report_ calls
-  // on_wait_ended.
-  std::optional<ReentrantCallGuard> callback_guard_;  // set if the call comes from a callback
-  std::optional<BlockingWaitReporter> report_;        // set by enter_gate()
-  LeaveGate inside_{nullptr};
+  // Members are destroyed in reverse order: leave_gate_guard_ leaves the gate before end_reporter_
+  // calls on_wait_ended.
+  std::optional<ReentrantCallGuard> reentrant_call_guard_;  // set if the call comes from a callback
+  std::optional<BlockingWaitReporter> end_reporter_;        // set by enter_gate()
+  LeaveGate leave_gate_guard_{nullptr};
 };
 
 }  // namespace redis_lock::detail

@@ -35,7 +35,7 @@ namespace redis_lock::detail {
 
 /// The reason why the latest renewal of a lease failed.
 struct RenewalFailure {
-  Time since;  // when the first of the consecutive failed renewals was sent
+  Time failing_since;  // when the first of the consecutive failed renewals was sent
   errc code;
   std::string text;
 
@@ -43,7 +43,7 @@ struct RenewalFailure {
   /// to the time at which renewals began to fail.
   void add_to(Event& event) const noexcept {
     event.error = make_error_code(code);
-    event.failing_since = to_steady(since);
+    event.failing_since = to_steady(failing_since);
   }
 };
 
@@ -58,40 +58,41 @@ class LossState {
   }
   /// Returns the recorded reason for the loss, or `none` if no loss is recorded. Does not check
   /// whether the lease has expired.
-  [[nodiscard]] LossReason lost_by() const noexcept { return reason_; }
+  [[nodiscard]] LossReason recorded_loss_reason() const noexcept { return reason_; }
   /// Returns whether a loss is recorded. Does not check whether the lease has expired.
-  [[nodiscard]] bool is_lost() const noexcept { return lost_by() != LossReason::none; }
+  [[nodiscard]] bool is_lost() const noexcept { return recorded_loss_reason() != LossReason::none; }
   /// Returns whether Redis has replied that the key is gone, or has another holder.
   [[nodiscard]] bool is_refused() const noexcept {
-    return lost_by() == LossReason::taken || lost_by() == LossReason::gone;
+    return recorded_loss_reason() == LossReason::taken ||
+           recorded_loss_reason() == LossReason::gone;
   }
 
   /// Records the failure of a renewal that was sent at `sent`. `was_cut_short` is true if the
   /// renewal was cut short because a lease ran out.
-  void renewal_failed(const Failure& why, Time sent, bool was_cut_short) noexcept {
+  void record_renewal_failure(const Failure& why, Time sent, bool was_cut_short) noexcept {
     try {
       const std::lock_guard guard{mutex_};
-      if (failure_ && was_cut_short) return;  // keep the earlier, more specific failure
-      const auto first = failure_ ? failure_->since : sent;
-      failure_ = RenewalFailure{first, why.code(), why.what()};
+      if (renewal_failure_ && was_cut_short) return;  // keep the earlier, more specific failure
+      const auto first = renewal_failure_ ? renewal_failure_->failing_since : sent;
+      renewal_failure_ = RenewalFailure{first, why.code(), why.what()};
     } catch (const std::exception&) {  // out of memory: the failure is not recorded
     }
   }
   /// Clears the recorded failure after a successful renewal.
-  void renewal_worked() noexcept {
+  void clear_renewal_failure() noexcept {
     const std::lock_guard guard{mutex_};
-    failure_.reset();
+    renewal_failure_.reset();
   }
   /// Returns why the latest renewal failed, or nothing if it succeeded or there has been none.
-  [[nodiscard]] std::optional<RenewalFailure> latest_failure() const {
+  [[nodiscard]] std::optional<RenewalFailure> latest_renewal_failure() const {
     const std::lock_guard guard{mutex_};
-    return failure_;
+    return renewal_failure_;
   }
 
   /// Returns whether the latest renewal has failed. Returns false if there has been none.
   [[nodiscard]] bool latest_renewal_failed() const noexcept {
     const std::lock_guard guard{mutex_};
-    return failure_.has_value();
+    return renewal_failure_.has_value();
   }
 
   /// Returns the stop source that is triggered when the lock is lost, and creates it on the first
@@ -121,7 +122,7 @@ class LossState {
  private:
   std::atomic<LossReason> reason_{LossReason::none};  // set once
   mutable std::mutex mutex_;                          // guards all below
-  std::optional<RenewalFailure> failure_;             // nothing unless the latest renewal failed
+  std::optional<RenewalFailure> renewal_failure_;     // nothing unless the latest renewal failed
   std::shared_ptr<void> stop_source_;                 // null if no caller has asked for a token
   void (*request_stop_)(void* source) noexcept = nullptr;
 };
@@ -165,11 +166,11 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
         on_wait_ended(options.on_wait_ended != nullptr),
         counters_(std::move(counters)),
         name_(std::move(name)),
-        defers_errors_(options.deferred_unlock),
-        callbacks_(std::move(callbacks)) {
+        uses_deferred_unlock_(options.deferred_unlock),
+        callback_threads_(std::move(callbacks)) {
     if (on_event || on_lost || on_wait_ended) {
-      functions_ = std::make_shared<const Functions>(
-          Functions{options.on_event, options.on_lost, options.on_wait_ended});
+      user_callbacks_ = std::make_shared<const Callbacks>(
+          Callbacks{options.on_event, options.on_lost, options.on_wait_ended});
     }
     if (options.on_error) on_error_ = std::make_shared<const OnError>(options.on_error);
   }
@@ -190,18 +191,18 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   void notify(const Event& event) noexcept {
     if (!on_event) return;
     std::unique_lock guard{mutex_};
-    if (runner_ == 0 && waiting_.empty() && has_turn(event)) {
-      run(guard, {event});
+    if (delivering_thread_ == 0 && queue_.empty() && is_next_in_order(event)) {
+      deliver(guard, {event});
     } else {
       // The application may produce events faster than its callback handles them. If the queue is
       // long, slow the producer down, but never block it indefinitely.
       const PthreadCancelGuard no_cancellation;
-      delivery_ended_.wait_until(guard, Time::clock::now() + longest_delay, [this] {
-        return waiting_.size() < most_waiting || !is_running();
+      delivery_ended_.wait_until(guard, Time::clock::now() + max_backpressure_delay, [this] {
+        return queue_.size() < backpressure_queue_size || !is_other_thread_delivering();
       });
       if (phase_ == Phase::closed) return;
       try {
-        add({event, nullptr, std::string(event.id), std::string(event.message)}, waiting_);
+        append({event, nullptr, std::string(event.id), std::string(event.message)}, queue_);
       } catch (const std::exception&) {  // out of memory: the event is dropped
       }
     }
@@ -212,41 +213,42 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// no threads. Drops a renewal event if too many notifications are queued. Returns false, and
   /// invokes no callback, if the dispatcher is closed. Call it with no mutex held.
   bool notify_async(Notification&& report) noexcept {
-    if (report.event.kind == Event::Kind::lost) stop_token_of(report.lease);
-    Reports one;
+    if (report.event.kind == Event::Kind::lost) request_stop_async(report.lease);
+    Notifications one;
     try {
-      add(std::move(report), one);
+      append(std::move(report), one);
     } catch (const std::exception&) {  // out of memory: deliver it now if possible, or drop it
       std::unique_lock guard{mutex_};
       // NOLINTNEXTLINE(bugprone-use-after-move): nothing was moved
-      if (runner_ == 0 && phase_ == Phase::open) run(guard, report);
+      if (delivering_thread_ == 0 && phase_ == Phase::open) deliver(guard, report);
       schedule_delivery(guard);
       return true;
     }
     std::unique_lock guard{mutex_};
     if (phase_ == Phase::closed) return false;
-    if (is_wanted(one.front().event)) waiting_.splice(waiting_.end(), one);
+    if (should_queue(one.front().event)) queue_.splice(queue_.end(), one);
     schedule_delivery(guard);
     return true;
   }
 
   /// Calls on_error on this thread, unless the dispatcher is closed.
   void notify_error(const Error& error) const noexcept {
-    if (const auto function = get(on_error_)) call_back(*function, error);
+    if (const auto function = copy_under_mutex(on_error_)) call_back(*function, error);
   }
   /// Calls on_wait_ended on this thread, unless the dispatcher is closed.
   void notify_ended_wait(const EndedWait& wait) const noexcept {
-    if (const auto functions = get(functions_)) call_back(functions->on_wait_ended, wait);
+    if (const auto functions = copy_under_mutex(user_callbacks_))
+      call_back(functions->on_wait_ended, wait);
   }
 
   /// Returns on_error if it must receive errors even after the lock object is destroyed, as with
   /// Options::deferred_unlock. Otherwise returns null. Pass the result to notify_deferred_unlock().
-  [[nodiscard]] std::shared_ptr<const OnError> late_receiver() const noexcept {
-    return defers_errors_ && callbacks_ ? get(on_error_) : nullptr;
+  [[nodiscard]] std::shared_ptr<const OnError> on_error_for_deferred_unlock() const noexcept {
+    return uses_deferred_unlock_ && callback_threads_ ? copy_under_mutex(on_error_) : nullptr;
   }
   /// Reports the result of an unlock that did not wait: passes `report`, if set, to notify_async().
   /// If the dispatcher is closed, passes only the report's error to `receiver`, on a callback
-  /// thread. `receiver` is the result of late_receiver(), and may be null.
+  /// thread. `receiver` is the result of on_error_for_deferred_unlock(), and may be null.
   void notify_deferred_unlock(std::optional<Notification>&& report,
                               std::shared_ptr<const OnError>&& receiver) noexcept try {
     auto error = report && receiver ? report->error : std::nullopt;
@@ -261,7 +263,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     ThreadPool::Task task{[function = std::move(receiver), error = std::move(error)] {
       if (error) call_back(*function, *error);
     }};
-    if (!callbacks_->try_post(callbacks_.get(), std::move(task)))
+    if (!callback_threads_->try_post(callback_threads_.get(), std::move(task)))
       task();                        // NOLINT(bugprone-use-after-move)
   } catch (const std::exception&) {  // out of memory
   }
@@ -271,8 +273,10 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   void await() {
     await_stop_callbacks();
     std::unique_lock guard{mutex_};
-    delivery_ended_.wait(
-        guard, [this] { return !is_running() && (runner_ != 0 || next() == waiting_.end()); });
+    delivery_ended_.wait(guard, [this] {
+      return !is_other_thread_delivering() &&
+             (delivering_thread_ != 0 || next_deliverable() == queue_.end());
+    });
   }
 
   /// Shuts the dispatcher down. Waits for a running callback, unless called from that callback.
@@ -281,51 +285,52 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// If `assumed_end` is set, and no end of its acquisition has been reported, it is delivered
   /// last.
   void close(const std::optional<Event>& assumed_end = std::nullopt) noexcept {
-    Reports rest;  // these three are destroyed after the mutex is unlocked
-    std::shared_ptr<const Functions> functions;
+    Notifications rest;  // these three are destroyed after the mutex is unlocked
+    std::shared_ptr<const Callbacks> functions;
     std::shared_ptr<const OnError> on_error;
     await_stop_callbacks();
     std::unique_lock guard{mutex_};
     phase_ = Phase::closing;
-    delivery_ended_.wait(guard, [this] { return !is_running(); });
-    const auto outer = std::exchange(runner_, 0);
-    waiting_.remove_if([](const Notification& report) { return is_about_renewal(report.event); });
-    while (next() != waiting_.end()) run(guard, next());
-    if (assumed_end && has_turn(*assumed_end)) run(guard, {*assumed_end});
-    runner_ = outer;
+    delivery_ended_.wait(guard, [this] { return !is_other_thread_delivering(); });
+    const auto outer = std::exchange(delivering_thread_, 0);
+    queue_.remove_if([](const Notification& report) { return is_about_renewal(report.event); });
+    while (next_deliverable() != queue_.end()) deliver(guard, next_deliverable());
+    if (assumed_end && is_next_in_order(*assumed_end)) deliver(guard, {*assumed_end});
+    delivering_thread_ = outer;
     phase_ = Phase::closed;
-    rest.swap(waiting_);
-    functions.swap(functions_);
+    rest.swap(queue_);
+    functions.swap(user_callbacks_);
     on_error.swap(on_error_);
   }
 
  private:
-  struct Functions {
+  struct Callbacks {
     std::function<void(const Event&)> on_event;
     std::function<void(std::error_code)> on_lost;
     std::function<void(const EndedWait&)> on_wait_ended;
   };
-  using Reports = std::list<Notification>;
+  using Notifications = std::list<Notification>;
   enum class Phase : unsigned char { open, closing, closed };
 
-  /// The queue length from which notify() delays its caller, by at most longest_delay per event.
-  static constexpr std::size_t most_waiting = 1024;
-  static constexpr milliseconds longest_delay{1};
+  /// The queue length from which notify() delays its caller, by at most max_backpressure_delay per
+  /// event.
+  static constexpr std::size_t backpressure_queue_size = 1024;
+  static constexpr milliseconds max_backpressure_delay{1};
   /// The queue length from which renewal events are dropped.
-  static constexpr std::size_t most_renewals = 64;
+  static constexpr std::size_t queue_size_to_drop_renewals = 64;
 
   /// Returns whether the kind of the event is `renewed` or `renewal_failed`.
   [[nodiscard]] static bool is_about_renewal(const Event& event) noexcept {
     return event.kind == Event::Kind::renewed || event.kind == Event::Kind::renewal_failed;
   }
   /// Returns a non-zero hash of the event's id, which identifies its acquisition.
-  [[nodiscard]] static std::size_t acquisition_of(const Event& event) noexcept {
+  [[nodiscard]] static std::size_t acquisition_hash(const Event& event) noexcept {
     return std::hash<std::string_view>{}(event.id) | 1U;
   }
 
   /// Returns a copy of a callback pointer, read under the mutex. It is null after close().
   template <class Function>
-  [[nodiscard]] std::shared_ptr<const Function> get(
+  [[nodiscard]] std::shared_ptr<const Function> copy_under_mutex(
       const std::shared_ptr<const Function>& function) const noexcept {
     const std::lock_guard guard{mutex_};
     return function;
@@ -334,20 +339,20 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// Stops the token of a lost lease, if it has one, without waiting for queued or running
   /// callbacks. The request runs the application's std::stop_callbacks, which may block. So it gets
   /// a thread of its own: on the I/O loop, it would delay the renewals of other locks.
-  void stop_token_of(const std::shared_ptr<const LossState>& lease) noexcept {
+  void request_stop_async(const std::shared_ptr<const LossState>& lease) noexcept {
     if (!lease || !lease->has_stop_source()) return;
-    if (!callbacks_) return lease->request_stop();
-    has_stopped_token_ = true;
-    callbacks_->post_urgent(&has_stopped_token_, [lease] { lease->request_stop(); });
+    if (!callback_threads_) return lease->request_stop();
+    has_posted_stop_request_ = true;
+    callback_threads_->post_urgent(&has_posted_stop_request_, [lease] { lease->request_stop(); });
   }
   /// Waits until no other thread runs the std::stop_callbacks of a lost lease.
   void await_stop_callbacks() const {
-    if (has_stopped_token_) callbacks_->await(&has_stopped_token_);
+    if (has_posted_stop_request_) callback_threads_->await(&has_posted_stop_request_);
   }
 
   /// Moves `report` to the end of `to`. Then points the string views in the stored event at strings
   /// that the stored Notification keeps alive, so that they do not dangle.
-  static void add(Notification&& report, Reports& to) {
+  static void append(Notification&& report, Notifications& to) {
     to.push_back(std::move(report));
     auto& added = to.back();
     if (!added.lease) added.event.id = added.id;
@@ -357,109 +362,113 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   // The functions below need mutex_.
 
   /// Returns whether another thread is delivering an event.
-  [[nodiscard]] bool is_running() const noexcept {
-    return runner_ != 0 && runner_ != this_thread_.number();
+  [[nodiscard]] bool is_other_thread_delivering() const noexcept {
+    return delivering_thread_ != 0 && delivering_thread_ != this_thread_.number();
   }
   /// Returns whether the event is next in order. An `acquired` event is next once the end of the
   /// previous acquisition has been delivered, or during close(). Any other event is next if it
   /// belongs to the open acquisition: the one whose `acquired` has been delivered, but not its end.
-  [[nodiscard]] bool has_turn(const Event& event) const noexcept {
-    if (event.kind == Event::Kind::acquired) return open_ == 0 || phase_ != Phase::open;
-    return open_ == acquisition_of(event);
+  [[nodiscard]] bool is_next_in_order(const Event& event) const noexcept {
+    if (event.kind == Event::Kind::acquired)
+      return open_acquisition_hash_ == 0 || phase_ != Phase::open;
+    return open_acquisition_hash_ == acquisition_hash(event);
   }
-  /// Returns the first queued notification that can be delivered, or waiting_.end() if there is
+  /// Returns the first queued notification that can be delivered, or queue_.end() if there is
   /// none.
-  [[nodiscard]] Reports::iterator next() noexcept {
-    if (!on_event) return waiting_.begin();  // no order: only losses and errors are queued
+  [[nodiscard]] Notifications::iterator next_deliverable() noexcept {
+    if (!on_event) return queue_.begin();  // no order: only losses and errors are queued
     const auto found =
-        std::find_if(waiting_.begin(), waiting_.end(),
-                     [this](const Notification& report) { return has_turn(report.event); });
+        std::find_if(queue_.begin(), queue_.end(),
+                     [this](const Notification& report) { return is_next_in_order(report.event); });
     // A missing end event must not block the queue forever.
-    const bool is_queue_full = found == waiting_.end() && waiting_.size() >= most_waiting;
-    return is_queue_full ? waiting_.begin() : found;
+    const bool is_queue_full = found == queue_.end() && queue_.size() >= backpressure_queue_size;
+    return is_queue_full ? queue_.begin() : found;
   }
   /// Returns whether to queue `event`. Returns true for every event that is not about a renewal. A
   /// renewal event must meet two conditions: it belongs to the acquisition whose events are being
-  /// delivered now, and fewer than most_renewals notifications are queued.
-  [[nodiscard]] bool is_wanted(const Event& event) const noexcept {
-    return !is_about_renewal(event) || (has_turn(event) && waiting_.size() < most_renewals);
+  /// delivered now, and fewer than queue_size_to_drop_renewals notifications are queued.
+  [[nodiscard]] bool should_queue(const Event& event) const noexcept {
+    return !is_about_renewal(event) ||
+           (is_next_in_order(event) && queue_.size() < queue_size_to_drop_renewals);
   }
 
   /// Returns whether a queued notification can be delivered, and no thread is delivering one.
-  [[nodiscard]] bool has_next() noexcept {
-    return runner_ == 0 && phase_ == Phase::open && next() != waiting_.end();
+  [[nodiscard]] bool can_deliver_next() noexcept {
+    return delivering_thread_ == 0 && phase_ == Phase::open && next_deliverable() != queue_.end();
   }
   /// Removes a notification from the queue, and delivers it. Unlocks the mutex meanwhile.
-  void run(std::unique_lock<std::mutex>& guard, Reports::iterator position) noexcept {
-    Reports one;
-    one.splice(one.end(), waiting_, position);
-    run(guard, one.front());
+  void deliver(std::unique_lock<std::mutex>& guard, Notifications::iterator position) noexcept {
+    Notifications one;
+    one.splice(one.end(), queue_, position);
+    deliver(guard, one.front());
     guard.unlock();
     one.clear();
     guard.lock();
   }
   /// Invokes the callbacks for one notification on this thread. Unlocks the mutex meanwhile.
-  void run(std::unique_lock<std::mutex>& guard, const Notification& report) noexcept {
+  void deliver(std::unique_lock<std::mutex>& guard, const Notification& report) noexcept {
     auto event = report.event;
     event.name = name_;
     event.duration = std::max(event.duration, event.duration.zero());  // a coarse clock may lag
-    if (event.kind == Event::Kind::acquired) open_ = acquisition_of(event);
+    if (event.kind == Event::Kind::acquired) open_acquisition_hash_ = acquisition_hash(event);
     event.id = display_id(event.id);
-    runner_ = this_thread_.number();
+    delivering_thread_ = this_thread_.number();
     guard.unlock();
-    // Callbacks must find the token stopped, even if the thread of stop_token_of() is slower.
+    // Callbacks must find the token stopped, even if the thread of request_stop_async() is slower.
     if (event.kind == Event::Kind::lost && report.lease) report.lease->request_stop();
-    if (const auto functions = get(functions_)) call_back(functions->on_event, event);
+    if (const auto functions = copy_under_mutex(user_callbacks_))
+      call_back(functions->on_event, event);
     if (event.kind == Event::Kind::lost) {
       // Read the callbacks again: on_event may have destroyed the lock object.
-      if (const auto functions = get(functions_))
+      if (const auto functions = copy_under_mutex(user_callbacks_))
         call_back(functions->on_lost, make_error_code(errc::lease_lost));
     }
     if (report.error) notify_error(*report.error);
     guard.lock();
-    if (event.kind != Event::Kind::acquired && !is_about_renewal(event)) open_ = 0;
-    runner_ = 0;
+    if (event.kind != Event::Kind::acquired && !is_about_renewal(event)) open_acquisition_hash_ = 0;
+    delivering_thread_ = 0;
     delivery_ended_.notify_all();
   }
 
   /// Schedules a callback thread to deliver the queued notifications, if necessary. If the Client
   /// has no threads, delivers them on this thread. May unlock the mutex.
   void schedule_delivery(std::unique_lock<std::mutex>& guard) noexcept {
-    if (!has_next() || std::exchange(is_posted_, true)) return;
+    if (!can_deliver_next() || std::exchange(is_delivery_posted_, true)) return;
     guard.unlock();
-    if (!callbacks_) return advance();
-    callbacks_->post(task_tag_, [self = weak_from_this().lock()] { self->advance(); });
+    if (!callback_threads_) return deliver_queued();
+    callback_threads_->post(task_tag_,
+                            [self = weak_from_this().lock()] { self->deliver_queued(); });
   }
   /// Delivers queued notifications until none is ready. Locks mutex_ itself.
-  void advance() noexcept {
+  void deliver_queued() noexcept {
     std::unique_lock guard{mutex_};
-    is_posted_ = false;
-    while (has_next()) run(guard, next());
+    is_delivery_posted_ = false;
+    while (can_deliver_next()) deliver(guard, next_deliverable());
   }
 
   const std::shared_ptr<Counters> counters_;
   const std::string name_;
-  const bool defers_errors_;  // Options::deferred_unlock
+  const bool uses_deferred_unlock_;  // Options::deferred_unlock
   const CallingThread this_thread_{};
-  const std::shared_ptr<ThreadPool> callbacks_;
+  const std::shared_ptr<ThreadPool> callback_threads_;
   /// The tag under which deliveries are posted to the ThreadPool.
   std::atomic<const void*> task_tag_{this};
-  /// Whether stop_token_of() has posted a task. Its address identifies these tasks.
-  std::atomic<bool> has_stopped_token_{false};
+  /// Whether request_stop_async() has posted a task. Its address identifies these tasks.
+  std::atomic<bool> has_posted_stop_request_{false};
   mutable std::mutex mutex_;                // guards all below
   std::condition_variable delivery_ended_;  // notified when the delivery of an event ends
   // The next two are null if no such callback is set, and after close().
-  std::shared_ptr<const Functions> functions_;
+  std::shared_ptr<const Callbacks> user_callbacks_;
   std::shared_ptr<const OnError> on_error_;
-  Reports waiting_;  // the queue of undelivered notifications
+  Notifications queue_;  // the queue of undelivered notifications
   Phase phase_ = Phase::open;
   /// The number of the thread that is delivering an event, or 0 if none is.
-  std::uint64_t runner_ = 0;
-  /// The open acquisition, as acquisition_of() identifies it: its `acquired` event has been
+  std::uint64_t delivering_thread_ = 0;
+  /// The open acquisition, as acquisition_hash() identifies it: its `acquired` event has been
   /// delivered, but its end has not. It is 0 if there is none.
-  std::size_t open_ = 0;
+  std::size_t open_acquisition_hash_ = 0;
   /// True if a task that delivers the queue has been posted, and has not started yet.
-  bool is_posted_ = false;
+  bool is_delivery_posted_ = false;
 };
 
 /// Scope guard whose destructor reports a wait that ended without the lock to on_wait_ended. The
@@ -478,11 +487,11 @@ class EndedWaitReporter : Pinned {
   /// Calls on_wait_ended on this thread with the recorded outcome, unless the wait has succeeded.
   ~EndedWaitReporter() {
     if (!dispatcher_) return;
-    EndedWait wait{kind_, dispatcher_->name(), Time::clock::now() - started_at_};
+    EndedWait wait{outcome_, dispatcher_->name(), Time::clock::now() - started_at_};
     if (error_) {
       wait.error = error_->code();
       wait.message = error_->what();
-    } else if (kind_ == EndedWait::Kind::failed) {
+    } else if (outcome_ == EndedWait::Kind::failed) {
       wait.error = std::make_error_code(std::errc::not_enough_memory);
     }
     dispatcher_->notify_ended_wait(wait);
@@ -493,20 +502,21 @@ class EndedWaitReporter : Pinned {
 
   /// Returns whether fail() has recorded that the wait ended with an error. Returns false for a
   /// timeout or a cancellation.
-  [[nodiscard]] bool has_failed() const noexcept { return kind_ == EndedWait::Kind::failed; }
+  [[nodiscard]] bool has_failed() const noexcept { return outcome_ == EndedWait::Kind::failed; }
   /// Records that the wait was cancelled, if `cancellation` is requested. Otherwise records a
   /// timeout, and counts it in the statistics. `contended` is true if another acquisition held or
   /// wanted the lock. Always returns false, for the caller to return.
-  [[nodiscard]] bool give_up(bool contended, const Cancellation* cancellation) noexcept {
+  [[nodiscard]] bool record_timeout_or_cancellation(bool contended,
+                                                    const Cancellation* cancellation) noexcept {
     if (cancellation && cancellation->requested()) return false;
-    kind_ = EndedWait::Kind::timed_out;
+    outcome_ = EndedWait::Kind::timed_out;
     counters_.timed_out(contended);
     return false;
   }
   /// Records that the wait has failed, and counts that in the statistics. Use it if no Error is
   /// available: on_wait_ended then gets std::errc::not_enough_memory.
   void fail() noexcept {
-    kind_ = EndedWait::Kind::failed;
+    outcome_ = EndedWait::Kind::failed;
     counters_.failed();
   }
   /// Records and counts a failure with this error. Returns the error, for the caller to throw.
@@ -520,7 +530,7 @@ class EndedWaitReporter : Pinned {
   std::shared_ptr<EventDispatcher> dispatcher_;  // null if there is nothing to report
   Time started_at_{};
   /// How the wait ended. The default also applies if pthread_cancel() unwinds the thread.
-  EndedWait::Kind kind_ = EndedWait::Kind::cancelled;
+  EndedWait::Kind outcome_ = EndedWait::Kind::cancelled;
   std::optional<Error> error_;
 };
 
@@ -530,11 +540,11 @@ class BlockingWaitReporter : public EndedWaitReporter {
  public:
   using EndedWaitReporter::EndedWaitReporter;
   ~BlockingWaitReporter() {
-    if (std::uncaught_exceptions() > exceptions_ && !has_failed()) fail();
+    if (std::uncaught_exceptions() > uncaught_exceptions_at_start_ && !has_failed()) fail();
   }
 
  private:
-  const int exceptions_ = std::uncaught_exceptions();
+  const int uncaught_exceptions_at_start_ = std::uncaught_exceptions();
 };
 
 }  // namespace redis_lock::detail

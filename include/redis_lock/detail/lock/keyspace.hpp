@@ -26,17 +26,18 @@
 namespace redis_lock::detail {
 
 /// A key prefix of SharedLock or Semaphore, and the kind of holder that keys with that prefix have.
-struct SharedKey {
+struct SharedKeyPrefix {
   std::string_view prefix;
   Keys::Kind kind;
 };
-inline constexpr std::array shared_keys{SharedKey{shared_prefix::gate, Keys::Kind::writing},
-                                        SharedKey{shared_prefix::readers, Keys::Kind::reading},
-                                        SharedKey{shared_prefix::permits, Keys::Kind::permit}};
+inline constexpr std::array shared_key_prefixes{
+    SharedKeyPrefix{shared_prefix::gate, Keys::Kind::writing},
+    SharedKeyPrefix{shared_prefix::readers, Keys::Kind::reading},
+    SharedKeyPrefix{shared_prefix::permits, Keys::Kind::permit}};
 /// Returns the prefix and the kind of lock if `key` is a lock key of a SharedLock or a Semaphore,
-/// as listed in shared_keys. Returns nothing for any other key.
-[[nodiscard]] inline std::optional<SharedKey> shared_key(std::string_view key) {
-  for (const auto& each : shared_keys) {
+/// as listed in shared_key_prefixes. Returns nothing for any other key.
+[[nodiscard]] inline std::optional<SharedKeyPrefix> shared_key(std::string_view key) {
+  for (const auto& each : shared_key_prefixes) {
     if (begins_with(key, each.prefix)) return each;
   }
   return std::nullopt;
@@ -54,13 +55,14 @@ class LockKeys {
   LockKeys(std::string key_prefix, const std::string& signal_prefix,
            const std::string& fence_prefix, bool is_cluster)
       : prefix_(std::move(key_prefix)),
-        others_{signal_prefix, fence_prefix, "lock-signal:", "lock-fence:", "cache:", "once:"},
-        has_shared_(prefix_ == Options{}.key_prefix),
+        non_lock_prefixes_{
+            signal_prefix, fence_prefix, "lock-signal:", "lock-fence:", "cache:", "once:"},
+        includes_shared_locks_(prefix_ == Options{}.key_prefix),
         is_cluster_(is_cluster) {
-    others_.emplace_back(shared_prefix::fence);
+    non_lock_prefixes_.emplace_back(shared_prefix::fence);
     require(!prefix_.empty(), "key_prefix must not be empty");
     require_size("key_prefix", prefix_, size_limit::name);
-    for (const auto& fences : {fence_prefix, Options{}.fence_prefix, others_.back()}) {
+    for (const auto& fences : {fence_prefix, Options{}.fence_prefix, non_lock_prefixes_.back()}) {
       require(fences.empty() || !begins_with(prefix_, fences),
               "key_prefix must not begin with the prefix of fencing tokens");
       require(fences.empty() || !begins_with(signal_prefix, fences),
@@ -73,28 +75,29 @@ class LockKeys {
 
   /// Returns the key prefixes to scan for: the key of every lock that this filter accepts begins
   /// with one of them.
-  [[nodiscard]] std::vector<std::string> prefixes() const {
+  [[nodiscard]] std::vector<std::string> prefixes_to_scan() const {
     std::vector<std::string> all{prefix_};
-    if (!has_shared_) return all;
-    for (const auto& shared : shared_keys) all.emplace_back(shared.prefix);
+    if (!includes_shared_locks_) return all;
+    for (const auto& shared : shared_key_prefixes) all.emplace_back(shared.prefix);
     return all;
   }
 
-  /// Returns whether this key, which begins with one of prefixes(), may be a lock. Signals, fencing
-  /// tokens, values of a Cache and markers of call_once() are not. On a cluster each lock has a
-  /// hash tag (routable_keys()).
-  [[nodiscard]] bool may_have(const std::string& key) const {
+  /// Returns whether this key, which begins with one of prefixes_to_scan(), may be a lock. Signals,
+  /// fencing tokens, values of a Cache and markers of call_once() are not. On a cluster each lock
+  /// has a hash tag (routable_keys()).
+  [[nodiscard]] bool may_be_lock(const std::string& key) const {
     if (is_cluster_ && !hash_tag(key)) return false;
-    if (has_shared_ && shared_key(key)) return true;
-    return std::none_of(others_.begin(), others_.end(), [&](const std::string& other) {
-      return other.size() > prefix_.size() && begins_with(key, other);
-    });
+    if (includes_shared_locks_ && shared_key(key)) return true;
+    return std::none_of(non_lock_prefixes_.begin(), non_lock_prefixes_.end(),
+                        [&](const std::string& other) {
+                          return other.size() > prefix_.size() && begins_with(key, other);
+                        });
   }
 
  private:
   std::string prefix_;
-  std::vector<std::string> others_;  // prefixes of keys that are not locks
-  bool has_shared_;                  // whether the keys of SharedLock and Semaphore count, too
+  std::vector<std::string> non_lock_prefixes_;  // prefixes of keys that are not locks
+  bool includes_shared_locks_;  // whether the keys of SharedLock and Semaphore count, too
   bool is_cluster_;
 };
 
@@ -102,8 +105,8 @@ class LockKeys {
 /// true, strips the braces that routable_keys() adds to make the name a hash tag. Two names can
 /// have the same key, such as `{a}{b}` and `a}{b`: the result is then the name that has hash tags
 /// of its own.
-[[nodiscard]] inline std::string name_under(std::string key, bool is_cluster,
-                                            std::string_view prefix = {}) {
+[[nodiscard]] inline std::string lock_name_of_key(std::string key, bool is_cluster,
+                                                  std::string_view prefix = {}) {
   if (!is_cluster || key.size() < 3 || key.front() != '{' || key.back() != '}') return key;
   auto name = key.substr(1, key.size() - 2);
   const auto open = name.find('{');
@@ -146,7 +149,7 @@ template <class Link>
 /// Returns whether the server is migrating or importing a slot. During a migration, keys move one
 /// by one while the slot map stays the same, and only the two servers involved know of it. Returns
 /// false if the user is not permitted to run CLUSTER NODES.
-[[nodiscard]] inline bool has_open_slot(Connection& connection) {
+[[nodiscard]] inline bool is_migrating_slot(Connection& connection) {
   const auto nodes = ask(connection, Commands{}.add({"CLUSTER", "NODES"}));
   // "[77->-<id>]" is a slot that is migrating away, and "[93-<-<id>]" one that is being imported.
   return !nodes.is_error() && (contains_text(nodes, "->-") || contains_text(nodes, "-<-"));
@@ -174,12 +177,12 @@ void walk_locks(ClientState& client, const char* operation, const LockKeys& lock
     return client.runner().topology().fetch_slot_map();
   };
   const auto is_other = [&](const std::string& key) {
-    return !locks.may_have(without_namespace(client.endpoint(), key));
+    return !locks.may_be_lock(without_namespace(client.endpoint(), key));
   };
-  auto prefixes = locks.prefixes();
+  auto prefixes = locks.prefixes_to_scan();
   for (auto& prefix : prefixes) prefix = in_namespace(client.endpoint(), prefix);
   const auto is_open = [&](Slot slot) {
-    return client.is_cluster() && perform(slot, has_open_slot);
+    return client.is_cluster() && perform(slot, is_migrating_slot);
   };
   auto slot_map = perform(0, fetch_slot_map);
   for (int walk = 1; walk <= most_walks; ++walk) {

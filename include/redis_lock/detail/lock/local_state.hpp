@@ -79,7 +79,7 @@ struct LocalState {
         options(its_options),
         siblings(its_siblings),
         dispatcher(new_shared<EventDispatcher>(backend.client().counters(), name, options,
-                                               renewer ? renewer->callbacks() : nullptr)),
+                                               renewer ? renewer->callback_threads() : nullptr)),
         pending_waits(std::move(its_waits)) {}
 
   Backend& backend;
@@ -89,11 +89,12 @@ struct LocalState {
   Renewer* const renewer = backend.renewer();
   /// The renewer if it must watch each lease, to renew the lease or to report its loss. Otherwise
   /// null. Start it before acquiring, so that a failure to start its thread leaves no lock held.
-  Renewer* const loss_reporter =
+  Renewer* const renewer_if_needed =
       options.auto_renewal || options.on_lost || options.on_event ? renewer : nullptr;
   /// Identifies the calling thread. It is copied from the pool of callback threads, so that both
   /// use the thread-local variables of the same copy of the library.
-  const CallingThread this_thread = renewer ? renewer->callbacks()->this_thread : CallingThread{};
+  const CallingThread this_thread =
+      renewer ? renewer->callback_threads()->this_thread : CallingThread{};
   /// Invokes the callbacks of the lock object.
   const std::shared_ptr<EventDispatcher> dispatcher;
   /// The waits that must end before the lock object is destroyed. They share ownership of the list.
@@ -104,33 +105,34 @@ struct LocalState {
   typename Backend::ReusedState memory;
   QueueOutage outage;
   /// True if the previous holder has handed `latest` to the next caller that enters the gate.
-  bool passed_on = false;
+  bool is_handoff_pending = false;
   unsigned handoffs = 0;  // hand-offs since the lock was last acquired from Redis
   // Threads outside the gate may also read the following members.
   /// True from the acquisition of `latest` until its unlock, even if the lease is lost meanwhile.
   std::atomic<bool> held{false};
   /// The this_thread.number() of the latest holder, or 0 if that was an asynchronous wait.
-  std::atomic<std::uint64_t> thread{0};
+  std::atomic<std::uint64_t> holder_thread{0};
   std::mutex mutex;  // guards the next two members for threads outside the gate
   LeasePtr latest;   // the current or most recent acquisition; null before the first
-  std::weak_ptr<const void> life_of_holder;  // expires when `thread` ends
+  std::weak_ptr<const void> holder_lifetime_token;  // expires when `holder_thread` ends
 
   /// Returns whether the calling thread has acquired the lock by a blocking call, and the lock has
   /// not been unlocked since. A lost lease still counts.
   [[nodiscard]] bool is_held_by_this_thread() const noexcept {
     return held.load(std::memory_order_relaxed) &&
-           thread.load(std::memory_order_relaxed) == this_thread.number();
+           holder_thread.load(std::memory_order_relaxed) == this_thread.number();
   }
 
   /// Returns whether the lock was acquired by a blocking call, and not by an asynchronous wait.
   [[nodiscard]] bool is_held_by_a_thread() const noexcept {
-    return thread.load(std::memory_order_relaxed) != 0;
+    return holder_thread.load(std::memory_order_relaxed) != 0;
   }
 
   /// Returns whether another thread has acquired the lock, and has not ended.
   [[nodiscard]] bool is_held_by_running_thread() {
     const std::lock_guard guard{mutex};
-    return held && is_held_by_a_thread() && !is_held_by_this_thread() && !life_of_holder.expired();
+    return held && is_held_by_a_thread() && !is_held_by_this_thread() &&
+           !holder_lifetime_token.expired();
   }
 
   /// Returns the current or most recent acquisition, or null if there has been none.
@@ -142,7 +144,7 @@ struct LocalState {
   /// Blocks until no thread that has handed the lock off uses this object any more. Call it only
   /// once, before the object is destroyed.
   void await_handoffs() {
-    if (--handoff_users_ == 0) return;
+    if (--threads_in_handoff_ == 0) return;
     std::unique_lock guard{mutex};
     handoffs_finished_.wait(guard, [this] { return are_handoffs_finished_; });
   }
@@ -154,7 +156,7 @@ struct LocalState {
   /// short to rely on, releases the lock in Redis and returns nothing. `may_block` is passed on to
   /// release().
   [[nodiscard]] std::optional<Time> accept_handoff(bool may_block) {
-    if (!std::exchange(passed_on, false)) return std::nullopt;
+    if (!std::exchange(is_handoff_pending, false)) return std::nullopt;
     const auto now = Time::clock::now();
     if (has_lease_for_handoff(now)) {
       latest->end_counted.store(false, std::memory_order_relaxed);  // set by the hand-off
@@ -171,7 +173,7 @@ struct LocalState {
   void abandon_turn(bool may_block) noexcept {
     const PthreadCancelGuard no_cancellation;
     if (accept_handoff(may_block)) {
-      forget(*latest);
+      stop_renewing(*latest);
       latest->end_counted = true;
       backend.abandon(*latest, memory);
     }
@@ -202,7 +204,7 @@ struct LocalState {
   /// retry_for in the queue. Otherwise returns the time from which its retry_for counts, or `never`
   /// if no outage concerns it.
   [[nodiscard]] Time inherit_outage(Time called) const {
-    return outage.is_known() ? outage.inherit(called, retry_for()) : never;
+    return outage.is_recorded() ? outage.inherit(called, retry_for()) : never;
   }
   /// Records for the callers in the queue that the caller at the front has given up, unless the
   /// reason concerns only that caller: a final error, or its own deadline. `entered` is when the
@@ -216,13 +218,14 @@ struct LocalState {
   /// Makes a lease that Redis has just granted the latest acquisition, and registers it with the
   /// renewer if necessary. Returns the current time, as the time of the acquisition. If it runs out
   /// of memory, abandons the lease and throws.
-  Time take(LeasePtr lease) {
+  Time adopt_granted_lease(LeasePtr lease) {
     // Jitter spreads out the renewals of leases that were acquired together.
-    lease->jitter = lease->certain / 30 / (1 + static_cast<unsigned char>(lease->id.back()) % 16);
+    lease->renew_earlier_by =
+        lease->certain / 30 / (1 + static_cast<unsigned char>(lease->id.back()) % 16);
     const auto now = Time::clock::now();
-    if (options.auto_renewal) lease->renewed_until = after(now, options.max_hold);
+    if (options.auto_renewal) lease->stop_renewing_at = after(now, options.max_hold);
     try {
-      if (loss_reporter) loss_reporter->watch(lease);
+      if (renewer_if_needed) renewer_if_needed->watch(lease);
     } catch (const std::exception&) {  // out of memory
       backend.abandon(*lease, memory);
       throw;
@@ -236,25 +239,26 @@ struct LocalState {
   /// of the holding thread, or 0 for an asynchronous wait. `called` is when the wait began.
   /// `contended` is true if another acquisition held or wanted the lock. Returns the lease if the
   /// caller must report `acquired` to on_event, and null otherwise.
-  [[nodiscard]] LeasePtr hold(Time called, Time acquired, bool contended, std::uint64_t holder) {
+  [[nodiscard]] LeasePtr mark_held(Time called, Time acquired, bool contended,
+                                   std::uint64_t holder) {
     latest->since.store(acquired, std::memory_order_relaxed);
     dispatcher->counters().acquired(acquired - called, contended);
     auto reported = dispatcher->on_event ? latest : nullptr;
-    thread.store(holder, std::memory_order_relaxed);
+    holder_thread.store(holder, std::memory_order_relaxed);
     held.store(true, std::memory_order_release);
     return reported;
   }
 
-  /// Calls hold() with the calling thread as the holder. `life` is that thread's
+  /// Calls mark_held() with the calling thread as the holder. `life` is that thread's
   /// system::life_of_this_thread().
-  [[nodiscard]] LeasePtr hold_by_thread(Time called, Time acquired, bool contended,
-                                        const std::shared_ptr<const void>& life) {
+  [[nodiscard]] LeasePtr mark_held_by_this_thread(Time called, Time acquired, bool contended,
+                                                  const std::shared_ptr<const void>& life) {
     const auto holder = this_thread.number();
-    if (holder != thread.load(std::memory_order_relaxed)) {
+    if (holder != holder_thread.load(std::memory_order_relaxed)) {
       const std::lock_guard guard{mutex};
-      life_of_holder = life;
+      holder_lifetime_token = life;
     }
-    return hold(called, acquired, contended, holder);
+    return mark_held(called, acquired, contended, holder);
   }
 
   /// Hands the lock to a waiting caller of this lock object, without releasing it in Redis. Returns
@@ -270,11 +274,11 @@ struct LocalState {
     const auto held_for = lease.held_for(now);
     const auto reported = dispatcher->on_event ? latest : nullptr;
     ++handoffs;
-    passed_on = true;
-    ++handoff_users_;
+    is_handoff_pending = true;
+    ++threads_in_handoff_;
     // Still inside if no caller entered, or if one entered and has already left.
     const bool is_inside = !gate.leave_unordered();
-    const bool is_passed = !is_inside || !std::exchange(passed_on, false);
+    const bool is_passed = !is_inside || !std::exchange(is_handoff_pending, false);
     if (is_inside && is_passed) gate.leave();
     // `latest` may now be a later acquisition that another thread has handed off. Releasing that
     // one also ends this thread's turn.
@@ -290,7 +294,7 @@ struct LocalState {
   /// the result will be reported later. If `may_block` is false, the backend leaves the wait for
   /// Redis to another thread, if it can. Throws Error if the release fails.
   std::optional<Event::Kind> release(const LeasePtr& lease, bool may_block) {
-    forget(*lease);
+    stop_renewing(*lease);
     try {
       return backend.release(lease, memory, may_block);
     } catch (const Failure& failure) {
@@ -305,7 +309,7 @@ struct LocalState {
   /// Ends the calling thread's use of this object in hand_off(). Takes the mutex only if
   /// await_handoffs() is waiting for this thread.
   void finish_handoff() {
-    if (--handoff_users_ > 0) return;
+    if (--threads_in_handoff_ > 0) return;
     const std::lock_guard guard{mutex};
     are_handoffs_finished_ = true;
     handoffs_finished_.notify_one();
@@ -322,19 +326,19 @@ struct LocalState {
     const auto end = lease.expires_at.load(std::memory_order_relaxed);
     const auto least = is_renewed ? lease.certain / 3 : lease.certain;
     const bool in_time = end == never || end - now >= least;
-    return in_time && !lease.is_lost() && (!is_renewed || now < lease.renewed_until);
+    return in_time && !lease.is_lost() && (!is_renewed || now < lease.stop_renewing_at);
   }
 
   [[nodiscard]] milliseconds retry_for() const { return backend.client().endpoint().retry_for; }
 
   /// Stops renewing the lease and reporting its loss. Does not wait for a renewal in flight.
-  void forget(Lease& lease) const {
+  void stop_renewing(Lease& lease) const {
     lease.is_unlocking = true;
-    if (renewer) renewer->forget_soon(lease);
+    if (renewer) renewer->untrack_without_waiting(lease);
   }
 
   /// The number of threads inside hand_off(), plus one until await_handoffs() is called.
-  std::atomic<int> handoff_users_{1};
+  std::atomic<int> threads_in_handoff_{1};
   bool are_handoffs_finished_ = false;  // guarded by `mutex`
   std::condition_variable handoffs_finished_;
 };

@@ -32,12 +32,12 @@ class Maintenance final : public Loop::Job {
     next_run_ = time;
     loop_.schedule_at(*this, time);
   }
-  /// Schedules the job to run after short_delay (100 ms), unless an earlier run is already
+  /// Schedules the job to run after run_soon_delay (100 ms), unless an earlier run is already
   /// scheduled.
-  void run_soon() noexcept { run_by(Time::clock::now() + short_delay); }
+  void run_soon() noexcept { run_by(Time::clock::now() + run_soon_delay); }
 
   /// Calls the owner's `maintain` function, and schedules the next run for the time that it
-  /// returns. If the function throws, schedules a retry within short_delay.
+  /// returns. If the function throws, schedules a retry within run_soon_delay.
   void advance() noexcept override try {
     {
       const std::lock_guard guard{mutex_};
@@ -51,7 +51,7 @@ class Maintenance final : public Loop::Job {
  private:
   /// The delay of run_soon(). If an operation takes an idle connection within this time, it reads
   /// the pending replies itself, and the job has nothing to do.
-  static constexpr milliseconds short_delay{100};
+  static constexpr milliseconds run_soon_delay{100};
 
   Loop& loop_;
   const std::function<Time()> maintain_;

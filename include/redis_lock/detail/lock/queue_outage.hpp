@@ -36,7 +36,7 @@ class QueueOutage {
     // An unresponsive server can end a call before retry_for has elapsed: see retries_silence().
     // Then all callers that were queued during the whole attempt have waited as long.
     const bool is_early = failed_at_ < after(since == never ? entered : since, retry_for);
-    exhausted_before_ = is_early ? entered : failed_at_ - retry_for;
+    out_of_time_if_called_by_ = is_early ? entered : failed_at_ - retry_for;
     failure_.emplace(failure.unshared());
   } catch (const std::exception&) {  // out of memory: the next caller finds the outage itself
   }
@@ -54,21 +54,21 @@ class QueueOutage {
   void clear() noexcept { failure_.reset(); }
 
   /// Returns whether a Failure is recorded, which is so from record() or adopt() until clear().
-  [[nodiscard]] bool is_known() const noexcept { return failure_.has_value(); }
+  [[nodiscard]] bool is_recorded() const noexcept { return failure_.has_value(); }
 
   /// Applies the outage to the next caller at the front, whose call began at `called`. Throws the
   /// Failure if that caller has no time left. Otherwise returns the time from which its `retry_for`
   /// counts, or `never` if the outage does not concern it.
   [[nodiscard]] Time inherit(Time called, milliseconds retry_for) const {
     if (!failure_ || called > failed_at_ || retry_for > retry_for_) return never;
-    if (called <= exhausted_before_) throw failure_->unshared();
+    if (called <= out_of_time_if_called_by_) throw failure_->unshared();
     return called;
   }
 
  private:
-  std::optional<Failure> failure_;  // nothing if no outage is known
-  Time failed_at_{};                // when the caller at the front gave up
-  Time exhausted_before_{};         // calls that began by this time have no time left
+  std::optional<Failure> failure_;   // nothing if no outage is known
+  Time failed_at_{};                 // when the caller at the front gave up
+  Time out_of_time_if_called_by_{};  // calls that began by this time have no time left
   /// The retry_for of the caller that gave up. A caller with a longer one ignores the outage.
   milliseconds retry_for_{};
 };

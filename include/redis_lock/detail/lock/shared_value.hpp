@@ -39,20 +39,20 @@ class SharedValue : Pinned {
    public:
     /// Returns the value if it is recent enough for a call that began at `called`, or else null.
     [[nodiscard]] std::shared_ptr<const std::string> value_for(Time called) const noexcept {
-      return called < current_at_ ? value_ : nullptr;
+      return called < fresh_as_of_ ? value_ : nullptr;
     }
     /// Keeps a copy of `value`, unless a more recent value is kept already. `value` must reflect
-    /// every change that was made to its source before `current_at`.
-    void share(const std::string& value, Time current_at) noexcept try {
-      if (current_at <= current_at_) return;
+    /// every change that was made to its source before `fresh_as_of`.
+    void share(const std::string& value, Time fresh_as_of) noexcept try {
+      if (fresh_as_of <= fresh_as_of_) return;
       value_ = std::make_shared<const std::string>(value);
-      current_at_ = current_at;
+      fresh_as_of_ = fresh_as_of;
     } catch (const std::bad_alloc&) {  // the next caller obtains the value itself
     }
 
    private:
     std::shared_ptr<const std::string> value_;
-    Time current_at_ = Time::min();
+    Time fresh_as_of_ = Time::min();
   };
 
   /// The callers that wait for the value in Redis. The gate guards the other members.
@@ -66,16 +66,16 @@ class SharedValue : Pinned {
   explicit SharedValue(const std::string& identity) {
     const std::lock_guard guard{table_.mutex};
     entry_ = table_.entries.try_emplace(identity).first;
-    ++entry_->second.callers;
+    ++entry_->second.caller_count;
   }
   ~SharedValue() {
     const std::lock_guard guard{table_.mutex};
     auto& entry = entry_->second;
-    if (has_computed_) {
-      --entry.computing;
+    if (is_counted_as_computing_) {
+      --entry.computing_callers;
       entry.computation_ended.notify_all();
     }
-    if (--entry.callers == 0) table_.entries.erase(entry_);
+    if (--entry.caller_count == 0) table_.entries.erase(entry_);
   }
 
   [[nodiscard]] Queue& queue() const noexcept { return entry_->second.queue; }
@@ -99,29 +99,31 @@ class SharedValue : Pinned {
         guard.unlock();  // other callers need not wait for the copy
         return *value;
       }
-      if (entry.computing == 0 || Time::clock::now() >= entry.next_computation_at) break;
-      entry.computation_ended.wait_until(guard, waitable(entry.next_computation_at));
+      if (entry.computing_callers == 0 ||
+          Time::clock::now() >= entry.parallel_computation_allowed_at)
+        break;
+      entry.computation_ended.wait_until(guard, waitable(entry.parallel_computation_allowed_at));
     }
     const auto begun = Time::clock::now();
-    entry.next_computation_at = after(begun, interval);
-    ++entry.computing;
-    has_computed_ = true;
+    entry.parallel_computation_allowed_at = after(begun, interval);
+    ++entry.computing_callers;
+    is_counted_as_computing_ = true;
     guard.unlock();
     auto value = compute();
     // Every writer of the source holds the lock, so under the lock the source has not changed.
-    const auto current_at = began_with_lock && holds_lock() ? Time::clock::now() : begun;
+    const auto fresh_as_of = began_with_lock && holds_lock() ? Time::clock::now() : begun;
     guard.lock();
-    entry.latest_computed.share(value, current_at);
+    entry.latest_computed.share(value, fresh_as_of);
     return value;
   }
 
  private:
   /// What the callers of one value share. Table::mutex guards all but `queue`.
   struct Entry {
-    std::size_t callers = 0;  // the last one erases the entry
+    std::size_t caller_count = 0;  // the last one erases the entry
     Queue queue;
-    std::size_t computing = 0;   // the number of callers that are computing
-    Time next_computation_at{};  // from then on, another caller may compute in parallel
+    std::size_t computing_callers = 0;       // the number of callers that are computing
+    Time parallel_computation_allowed_at{};  // from then on, another caller may compute in parallel
     Result latest_computed;
     std::condition_variable computation_ended;
   };
@@ -132,7 +134,7 @@ class SharedValue : Pinned {
 
   Table& table_ = process_singleton<Table>();
   std::map<std::string, Entry>::iterator entry_;
-  bool has_computed_ = false;  // this caller is counted in Entry::computing
+  bool is_counted_as_computing_ = false;  // this caller is counted in Entry::computing_callers
 };
 
 }  // namespace redis_lock::detail

@@ -82,15 +82,15 @@ class WaitMonitor final : public Loop::Job {
   /// Registers one acquisition with the monitor, from begin() to end(). It can be reused.
   class Wait final : public MonitoredWait, detail::Pinned {
    public:
-    /// Prepares to monitor waits for the lock `target`, and registers nothing yet. `value` is the
-    /// key of a Cache value whose appearance also ends the wait, or empty if there is none.
-    /// `uses_min_hold` is true if the waiter has that option. The objects that the arguments refer
-    /// to must outlive this object.
-    Wait(WaitMonitor& monitor, const ProbeTarget& target, std::string_view value,
+    /// Prepares to monitor waits for the lock `target`, and registers nothing yet.
+    /// `awaited_value_key` is the key of a Cache value whose appearance also ends the wait, or
+    /// empty if there is none. `uses_min_hold` is true if the waiter has that option. The objects
+    /// that the arguments refer to must outlive this object.
+    Wait(WaitMonitor& monitor, const ProbeTarget& target, std::string_view awaited_value_key,
          const Deadline& deadline, bool uses_min_hold)
         : monitor_(monitor),
           target_(target),
-          value_(value),
+          awaited_value_key_(awaited_value_key),
           deadline_(deadline),
           uses_min_hold_(uses_min_hold) {}
     ~Wait() { end(); }
@@ -102,22 +102,22 @@ class WaitMonitor final : public Loop::Job {
     /// memory.
     [[nodiscard]] bool begin(std::string_view id, milliseconds left) noexcept override try {
       end();
-      if (deadline_.may_move()) ends_at_ = deadline_.at();
+      if (deadline_.may_move()) blpop_ends_at_ = deadline_.at();
       monitor_.loop_.start();
       auto server = monitor_.topology_.presumed_server_of(target_.slot);
       const auto now = Time::clock::now();
       const std::lock_guard guard{monitor_.mutex_};
-      auto& lock = monitor_.find(target_, value_, now);
+      auto& lock = monitor_.find_or_add_lock(target_, awaited_value_key_, now);
       lock.waits.push_back(this);
       lock_ = &lock;
-      id_ = id;
+      waiter_id_ = id;
       server_ = std::move(server);
-      if (begun_ != Time{}) requeued_at_ = now;
-      begun_ = now;
+      if (registered_at_ != Time{}) requeued_at_ = now;
+      registered_at_ = now;
       has_left_queue_ = false;
       trusted_until_ = never;
       lease_ends_at_ = left == without_end ? never : after(now, left);
-      if (lock.probing) expect_probe(now);
+      if (lock.running_probe_mode) abort_unless_probed_by_lease_end(now);
       lock.schedule.add_waiter(now, left, lock.waits.front()->uses_min_hold_);
       monitor_.run_by(lock.schedule.due());
       return true;
@@ -138,7 +138,7 @@ class WaitMonitor final : public Loop::Job {
     /// `never` if the wait is not registered.
     [[nodiscard]] Time trusted_until(Time now) const noexcept override {
       if (!lock_) return never;  // an unmonitored BLPOP is short, and has its own timeout
-      is_overdue_ = now + ProbeSchedule::slack < ends_at_ && deadline_.at() <= now;
+      is_overdue_ = now + ProbeSchedule::slack < blpop_ends_at_ && deadline_.at() <= now;
       if (is_overdue_) return now;
       const std::lock_guard guard{monitor_.mutex_};
       // A probe that is late because this process was paused proves nothing about the server.
@@ -157,15 +157,17 @@ class WaitMonitor final : public Loop::Job {
 
     /// Arranges to abort the wait unless a probe, which has no connection yet, gets its reply
     /// within the probe timeout after the end of the holder's lease.
-    void expect_probe(Time now) noexcept { expect_probe_reply(std::max(now, lease_ends_at_)); }
+    void abort_unless_probed_by_lease_end(Time now) noexcept {
+      abort_unless_probe_replies(std::max(now, lease_ends_at_));
+    }
 
     /// Lowers trusted_until_, the time at which the waiter aborts its BLPOP, to at most `now` plus
     /// the probe timeout (command_timeout and 10 ms). on_probe_reply() resets that time. Sends
     /// nothing. Does nothing if the running probe is for another server and did not start after
     /// this wait began. Without that exception, a probe that is stuck on the old server after a
     /// failover would abort a healthy wait on the new server.
-    void expect_probe_reply(Time now) noexcept {
-      if (lock_->probed_server == server_ || begun_ < lock_->probe_started)
+    void abort_unless_probe_replies(Time now) noexcept {
+      if (lock_->probed_server == server_ || registered_at_ < lock_->probe_started_at)
         trusted_until_ = std::min(trusted_until_, after(now, monitor_.probe_timeout_));
     }
 
@@ -174,13 +176,13 @@ class WaitMonitor final : public Loop::Job {
                         Time now) noexcept {
       if (has_left_queue_) return;
       const auto timeout = monitor_.probe_timeout_;
-      const bool has_moved = server_ != Address{} && server_ != server && begun_ < sent;
+      const bool has_moved = server_ != Address{} && server_ != server && registered_at_ < sent;
       // The BLPOP of a recent wait may not have reached the server before the probe.
-      const bool was_not_blocked = result.queue_was_empty && begun_ + timeout < sent;
+      const bool was_not_blocked = result.queue_was_empty && registered_at_ + timeout < sent;
       const bool is_held = result.state == ProbeResult::State::held;
       const bool has_expiry = result.left >= milliseconds::zero();
       lease_ends_at_ = !is_held ? now : has_expiry ? after(now, result.left) : never;
-      has_left_queue_ = has_moved || was_not_blocked || result.is_held_by(id_);
+      has_left_queue_ = has_moved || was_not_blocked || result.is_held_by(waiter_id_);
       if (has_moved) {
         trusted_until_ = now;
       } else {
@@ -190,17 +192,18 @@ class WaitMonitor final : public Loop::Job {
 
     WaitMonitor& monitor_;
     const ProbeTarget& target_;
-    const std::string_view value_;
+    const std::string_view awaited_value_key_;
     const Deadline& deadline_;
     const bool uses_min_hold_;
-    Time ends_at_ = Time::min();  // when the server ends the BLPOP; set if the deadline may move
+    /// When the server ends the BLPOP; set if the deadline may move.
+    Time blpop_ends_at_ = Time::min();
     mutable bool is_overdue_ = false;
 
     // Written with the monitor's mutex held.
     MonitoredLock* lock_ = nullptr;  // null between end() and begin()
-    std::string_view id_;
-    Address server_;  // where the waiter blocks; empty if the Client has only one server
-    Time begun_{};    // when begin() was last called
+    std::string_view waiter_id_;
+    Address server_;        // where the waiter blocks; empty if the Client has only one server
+    Time registered_at_{};  // when begin() was last called
     /// When the latest BLPOP began, or min() if the first BLPOP is still the latest.
     Time requeued_at_ = Time::min();
     Time lease_ends_at_ = never;  // the end of the holder's lease, as it was last seen
@@ -231,12 +234,12 @@ class WaitMonitor final : public Loop::Job {
     const auto now = Time::clock::now();
     const std::lock_guard guard{mutex_};
     next_run_ = never;
-    take_due_wake_ups(now);
+    schedule_due_wake_ups(now);
     std::map<std::string, std::vector<MonitoredLock*>> due;  // by server
     for (auto next = locks_.begin(); next != locks_.end();) {
       const auto each = next++;
       auto& lock = each->second;
-      if (lock.probing) continue;  // the reply plans the next probe
+      if (lock.running_probe_mode) continue;  // the reply plans the next probe
       if (lock.waits.empty() && !lock.schedule.must_wake()) {
         locks_.erase(each);
       } else if (!lock.schedule.is_due(now)) {
@@ -259,23 +262,24 @@ class WaitMonitor final : public Loop::Job {
   /// When neither is true any more, advance() drops the record.
   struct MonitoredLock {
     /// Creates the record of the lock `its_target`, with a probe schedule that starts at `now`.
-    /// `its_value` is the key of a Cache value that the waiters also wait for, or empty if there is
-    /// none.
-    MonitoredLock(ProbeTarget its_target, std::string_view its_value, Time now)
-        : target(std::move(its_target)), value(its_value), schedule(now) {}
+    /// `its_value_key` is the key of a Cache value that the waiters also wait for, or empty if
+    /// there is none.
+    MonitoredLock(ProbeTarget its_target, std::string_view its_value_key, Time now)
+        : target(std::move(its_target)), awaited_value_key(its_value_key), schedule(now) {}
 
     const ProbeTarget target;
-    const std::string value;  // the key of a value that also ends the waits; may be empty
+    /// The key of a value that also ends the waits; may be empty.
+    const std::string awaited_value_key;
     ProbeSchedule schedule;
-    std::vector<Wait*> waits;  // the oldest first
-    bool was_answered = true;  // false if the latest probe failed
+    std::vector<Wait*> waits;             // the oldest first
+    bool was_last_probe_answered = true;  // false if the latest probe failed
 
     // The probe in progress.
-    std::optional<ProbeMode> probing;  // its mode; nothing if no probe is in progress
-    Time probe_started{};
+    std::optional<ProbeMode> running_probe_mode;  // its mode; nothing if no probe is in progress
+    Time probe_started_at{};
     Address probed_server;
-    std::size_t result_index = 0;  // index in the batch of the reply with the lock's state
-    std::size_t last_index = 0;    // index in the batch of the last reply for this lock
+    std::size_t state_reply_index = 0;  // index in the batch of the reply with the lock's state
+    std::size_t last_reply_index = 0;   // index in the batch of the last reply for this lock
   };
 
   /// The probes that are sent to one server in one write.
@@ -314,7 +318,7 @@ class WaitMonitor final : public Loop::Job {
     /// Builds the probes of all locks in the batch, and returns the step `exchange`. Also sets the
     /// time by which each wait on these locks needs the probe's reply.
     [[nodiscard]] Step begin(Connection& connection) override {
-      const bool is_first_try = std::exchange(sent_, Time::clock::now()) == Time{};
+      const bool is_first_try = std::exchange(sent_at_, Time::clock::now()) == Time{};
       server_ = connection.server();
       replies_.clear();
       commands_.clear();
@@ -325,8 +329,8 @@ class WaitMonitor final : public Loop::Job {
         // It does not restart after a failure, or a dead server would never end the waits.
         for (auto* const wait : lock->waits) {
           if (wait->has_left_queue_) continue;
-          if (is_first_try && lock->was_answered) wait->trusted_until_ = never;
-          wait->expect_probe_reply(sent_);
+          if (is_first_try && lock->was_last_probe_answered) wait->trusted_until_ = never;
+          wait->abort_unless_probe_replies(sent_at_);
         }
       }
       return {Step::Action::exchange};
@@ -337,13 +341,13 @@ class WaitMonitor final : public Loop::Job {
       const auto& keys = *lock.target.keys;
       const auto& signal_expire = lock.target.signal_expire;
       const auto add = [&](ProbeMode mode) {
-        lock.last_index = commands_.size();
-        add_call(commands_, probe_call(keys, mode, signal_expire, lock.value));
+        lock.last_reply_index = commands_.size();
+        add_call(commands_, probe_call(keys, mode, signal_expire, lock.awaited_value_key));
       };
-      if (lock.probing == ProbeMode::purge)
+      if (lock.running_probe_mode == ProbeMode::purge)
         add_purge(commands_, keys, signal_expire, lock.schedule.suspect());
-      const bool wakes = lock.probing == ProbeMode::wake_first;
-      lock.result_index = commands_.size();
+      const bool wakes = lock.running_probe_mode == ProbeMode::wake_first;
+      lock.state_reply_index = commands_.size();
       add(wakes ? ProbeMode::wake_first : ProbeMode::inspect);
       // If the signal is still there immediately afterwards, none of our waiters is blocked.
       if (wakes && !lock.waits.empty()) add(ProbeMode::inspect);
@@ -353,11 +357,11 @@ class WaitMonitor final : public Loop::Job {
     void finish_probe(MonitoredLock& lock, Time now) noexcept {
       const std::lock_guard guard{monitor_.mutex_};
       try {
-        lock.was_answered = apply_replies(lock, now);
+        lock.was_last_probe_answered = apply_replies(lock, now);
       } catch (const std::exception&) {  // out of memory
-        lock.was_answered = false;
+        lock.was_last_probe_answered = false;
       }
-      if (!lock.was_answered) lock.schedule.on_failure(now);
+      if (!lock.was_last_probe_answered) lock.schedule.on_failure(now);
       // A server at its maxclients accepts a connection, and only then refuses it.
       if (const auto& failure = operation_.failure(); failure && is_connection_limit(*failure)) {
         for (auto* const wait : lock.waits) {
@@ -365,23 +369,24 @@ class WaitMonitor final : public Loop::Job {
             wait->trusted_until_ = after(wait->lease_ends_at_, monitor_.probe_timeout_);
         }
       }
-      lock.probing.reset();
+      lock.running_probe_mode.reset();
       monitor_.run_by(lock.schedule.due());
     }
 
     /// Passes the result of the probe to the lock's schedule and waits. Returns false if the probe
     /// has no valid reply. Needs the monitor's mutex.
     [[nodiscard]] bool apply_replies(MonitoredLock& lock, Time now) const {
-      if (lock.last_index >= replies_.size()) return false;
-      auto result = ProbeResult::parse(replies_[lock.result_index]);
-      const auto last = ProbeResult::parse(replies_[lock.last_index]);
+      if (lock.last_reply_index >= replies_.size()) return false;
+      auto result = ProbeResult::parse(replies_[lock.state_reply_index]);
+      const auto last = ProbeResult::parse(replies_[lock.last_reply_index]);
       if (!result || !last) return false;
       result->queue_was_empty = last->queue_was_empty;
       const auto ticks = static_cast<std::uint64_t>(now.time_since_epoch().count());
-      lock.schedule.on_result(*result, sent_, now, mix(ticks + lock.last_index));
-      for (auto* const wait : lock.waits) wait->on_probe_reply(*result, server_, sent_, now);
+      lock.schedule.on_result(*result, sent_at_, now, mix(ticks + lock.last_reply_index));
+      for (auto* const wait : lock.waits) wait->on_probe_reply(*result, server_, sent_at_, now);
       // If the wake-up came before Redis had ended the min_hold, repeat it when the key expires.
-      const bool is_early = lock.probing == ProbeMode::wake_first && is_placeholder(result->holder);
+      const bool is_early =
+          lock.running_probe_mode == ProbeMode::wake_first && is_placeholder(result->holder);
       if (is_early) monitor_.add_wake_up(lock.target, after(now, result->left));
       return true;
     }
@@ -389,7 +394,7 @@ class WaitMonitor final : public Loop::Job {
     WaitMonitor& monitor_;
     const std::vector<MonitoredLock*> locks_;
     Address server_;   // where the probes were last sent
-    Time sent_{};      // when the probes were last sent
+    Time sent_at_{};   // when the probes were last sent
     Replies replies_;  // empty until they have arrived
     AsyncOperation<BatchDriver&> operation_;
   };
@@ -397,10 +402,13 @@ class WaitMonitor final : public Loop::Job {
   // The functions below need mutex_.
 
   /// Returns the record of a lock, which is created if there is none.
-  [[nodiscard]] MonitoredLock& find(const ProbeTarget& target, std::string_view value, Time now) {
+  [[nodiscard]] MonitoredLock& find_or_add_lock(const ProbeTarget& target,
+                                                std::string_view awaited_value_key, Time now) {
     // Semaphores of one name may differ in their permits, and so in what counts as free.
     const auto& keys = *target.keys;
-    return locks_.try_emplace({keys.lock, keys.capacity, std::string(value)}, target, value, now)
+    return locks_
+        .try_emplace({keys.lock, keys.capacity, std::string(awaited_value_key)}, target,
+                     awaited_value_key, now)
         .first->second;
   }
 
@@ -412,9 +420,9 @@ class WaitMonitor final : public Loop::Job {
   }
 
   /// Passes the wake-ups that are due to the schedules of their locks, which send them as probes.
-  void take_due_wake_ups(Time now) {
+  void schedule_due_wake_ups(Time now) {
     while (!wake_ups_.empty() && wake_ups_.begin()->first <= now) {
-      find(wake_ups_.begin()->second, {}, now).schedule.end_min_hold();
+      find_or_add_lock(wake_ups_.begin()->second, {}, now).schedule.end_min_hold();
       wake_ups_.erase(wake_ups_.begin());
     }
     if (!wake_ups_.empty()) run_by(wake_ups_.begin()->first);
@@ -433,10 +441,10 @@ class WaitMonitor final : public Loop::Job {
     batches_.begin(new_shared<ProbeBatch>(*this, locks));
     for (auto* const lock : locks) {
       const auto& waits = lock->waits;
-      lock->probing =
+      lock->running_probe_mode =
           lock->schedule.start(now, waits.empty() ? never : waits.front()->requeued_at_);
-      lock->probe_started = now;
-      for (auto* const wait : waits) wait->expect_probe(now);
+      lock->probe_started_at = now;
+      for (auto* const wait : waits) wait->abort_unless_probed_by_lease_end(now);
     }
   }
 

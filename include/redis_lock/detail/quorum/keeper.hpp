@@ -33,81 +33,87 @@ namespace redis_lock::detail {
 /// channels, and the QuorumState of every held lock. Callbacks are invoked without it.
 class QuorumKeeper final : public Loop::Job {
  public:
-  /// Creates a keeper that has no channels until start(). `on_idle` is called after each step, once
-  /// idle connections are back in their pools, so that their maintenance can be scheduled.
-  QuorumKeeper(std::shared_ptr<Loop> loop, std::function<void(QuorumChannels&)> on_idle)
-      : Loop::Job(true), loop_(std::move(loop)), on_idle_(std::move(on_idle)) {}
+  /// Creates a keeper that has no channels until create_channels(). `schedule_maintenance` is
+  /// called after each step, once idle connections are back in their pools, so that their
+  /// maintenance can be scheduled.
+  QuorumKeeper(std::shared_ptr<Loop> loop,
+               std::function<void(QuorumChannels&)> schedule_maintenance)
+      : Loop::Job(true),
+        loop_(std::move(loop)),
+        schedule_maintenance_(std::move(schedule_maintenance)) {}
 
   /// Creates the channels to `nodes`, each of which gets at least `timeout` to reply. The job must
   /// already have been added to the loop.
-  void start(const std::vector<Node*>& nodes, milliseconds timeout) {
+  void create_channels(const std::vector<Node*>& nodes, milliseconds timeout) {
     channels_.emplace(nodes, timeout, loop_->waker_for(*this));
   }
   /// Sends the remaining releases, and returns all connections to their pools. The job must already
   /// have been removed from the loop.
   void stop() noexcept {
     std::unique_lock guard{mutex_};
-    const auto leases = std::exchange(leases_, {});
+    const auto leases = std::exchange(active_leases_, {});
     try {
-      for (const auto& lease : leases) channels_->abandon(lease, lease->report.has_value());
+      for (const auto& lease : leases)
+        channels_->queue_releases(lease, lease->deferred_unlock_report.has_value());
     } catch (const std::exception&) {  // out of memory: the keys expire by themselves
     }
-    channels_->return_all();
+    channels_->return_all_connections();
     guard.unlock();
-    for (const auto& lease : leases) lease->report.reset();  // counts the release as abandoned
+    for (const auto& lease : leases)
+      lease->deferred_unlock_report.reset();  // counts the release as abandoned
   }
 
   /// Takes over a lock that was just acquired, in order to set its key on the nodes that lack it.
-  void keep(const QuorumLeasePtr& lease) noexcept try {
+  void set_key_on_missing_nodes(const QuorumLeasePtr& lease) noexcept try {
     const auto from = lease->quorum.next_request_at();
     if (from == never) return;
     loop_->start();
     const std::lock_guard guard{mutex_};
-    leases_.insert(lease);
+    active_leases_.insert(lease);
     if (from < next_run_) loop_->schedule_at(*this, next_run_ = from);
   } catch (const std::exception&) {  // no thread, or out of memory: the next extension adds them
   }
   /// Starts the release of `lease`, and stops sending requests for it. The caller must finish the
-  /// release, either on its own channels or by calling release().
+  /// release, either on its own channels or by calling finish_release_async().
   void begin_release(const QuorumLeasePtr& lease) {
     const std::lock_guard guard{mutex_};
     lease->quorum.release(Time::clock::now());
-    leases_.erase(lease);
-    channels_->abandon(lease, false);  // pipelined after the loop's own requests, if any
+    active_leases_.erase(lease);
+    channels_->queue_releases(lease, false);  // pipelined after the loop's own requests, if any
     for (auto& channel : *channels_) {
-      channel.forget(lease);
+      channel.ignore_replies_for(lease);
       if (channel.has_unsent()) loop_->schedule(*this);
     }
   }
   /// Finishes, on the I/O loop, the release that begin_release() has started, and reports the
   /// result through callbacks. Returns false if the loop cannot be started.
-  [[nodiscard]] bool release(const QuorumLeasePtr& lease) try {
+  [[nodiscard]] bool finish_release_async(const QuorumLeasePtr& lease) try {
     loop_->start();
     const std::lock_guard guard{mutex_};
-    serve(lease);
+    activate_lease(lease);
     lease->release_deferred = true;
-    lease->report.emplace(lease);
+    lease->deferred_unlock_report.emplace(lease);
     return true;
   } catch (const Failure&) {
     return false;
   }
 
-  /// Starts renewing `leases`. Schedules `job` after each step of the keeper, until forget(), so
-  /// that the job can check has_renewed().
-  void renew(const Leases& leases, Loop::Job& job) {
+  /// Starts renewing `leases`. Schedules `job` after each step of the keeper, until
+  /// unregister_renewal_job(), so that the job can check try_collect_renewal_results().
+  void start_renewal(const Leases& leases, Loop::Job& job) {
     const std::lock_guard guard{mutex_};
-    waiting_.insert(&job);
+    renewal_jobs_.insert(&job);
     const auto now = Time::clock::now();
     for (const auto& each : leases) {
       const auto lease = std::static_pointer_cast<QuorumLease>(each);
       if (lease->quorum.phase() != QuorumState::Phase::held) continue;
       lease->quorum.extend(lease->requested, now);
-      serve(lease);
+      activate_lease(lease);
     }
   }
   /// Returns false, and stores nothing, if a result of the renewal may still arrive and `limit` has
   /// not passed. Otherwise stores the result in each of `leases`, and returns true.
-  [[nodiscard]] bool has_renewed(const Leases& leases, Time limit) {
+  [[nodiscard]] bool try_collect_renewal_results(const Leases& leases, Time limit) {
     const std::lock_guard guard{mutex_};
     const auto may_be_known = [](const auto& each) {
       const auto& quorum = static_cast<const QuorumLease&>(*each).quorum;
@@ -119,15 +125,16 @@ class QuorumKeeper final : public Loop::Job {
       auto& lease = static_cast<QuorumLease&>(*each);
       const auto result = extension_result(lease.quorum);
       lease.latest_renewal = {result, false};
-      if (!result) lease.latest_renewal.failure = channels_->no_majority(&lease);
-      if (result && !is_lost(*result)) lease.shortest_in_doubt = lease.quorum.certain_duration();
+      if (!result) lease.latest_renewal.failure = channels_->no_majority_failure(&lease);
+      if (result && !is_lost(*result))
+        lease.shortest_extension_in_doubt = lease.quorum.certain_duration();
     }
     return true;
   }
-  /// Stops scheduling `job`, which renew() has registered.
-  void forget(Loop::Job& job) noexcept {
+  /// Stops scheduling `job`, which start_renewal() has registered.
+  void unregister_renewal_job(Loop::Job& job) noexcept {
     const std::lock_guard guard{mutex_};
-    waiting_.erase(&job);
+    renewal_jobs_.erase(&job);
   }
 
   /// Sets the lease to `duration` once, blocks until a majority has decided, and returns its
@@ -139,14 +146,14 @@ class QuorumKeeper final : public Loop::Job {
     const auto& quorum = lease->quorum;
     if (quorum.phase() == QuorumState::Phase::held) {
       lease->quorum.extend(duration, Time::clock::now());
-      serve(lease);
+      activate_lease(lease);
     }
     try {
       while (!extension_result(quorum)) {
         const auto lease_end = lease->expires_at.load();
-        if (quorum.needs_failed_nodes()) channels_->throw_unless_better(lease.get(), end);
-        if (Time::clock::now() >= lease_end) throw channels_->no_majority(lease.get());
-        changed_.wait_until(guard, waitable(lease_end));
+        if (quorum.needs_failed_nodes()) channels_->throw_unless_worth_retrying(lease.get(), end);
+        if (Time::clock::now() >= lease_end) throw channels_->no_majority_failure(lease.get());
+        step_finished_.wait_until(guard, waitable(lease_end));
       }
     } catch (...) {
       lease->quorum.abandon_extension();
@@ -158,53 +165,53 @@ class QuorumKeeper final : public Loop::Job {
   /// Reads the replies, advances each lock that needs work, and sends the requests that are due.
   /// Then wakes those who wait for a renewal or an extension, and reports finished releases.
   void advance() noexcept override {
-    Released released;
+    FinishedReleases released;
     loop_->forget_sockets_of(*this);
     std::unique_lock guard{mutex_};
     try {
       channels_->receive();
       auto due = never;
-      for (auto next = leases_.begin(); next != leases_.end();) {
-        const auto again = advance(*next, released);
+      for (auto next = active_leases_.begin(); next != active_leases_.end();) {
+        const auto again = advance_lease(*next, released);
         due = std::min(due, again.value_or(never));
-        next = again ? std::next(next) : leases_.erase(next);
+        next = again ? std::next(next) : active_leases_.erase(next);
       }
       next_run_ = std::min(due, channels_->send());
-      channels_->return_idle();
-      on_idle_(*channels_);
+      channels_->return_idle_connections();
+      schedule_maintenance_(*channels_);
       loop_->wait_for(*this, channels_->polled(), next_run_);
     } catch (const std::exception&) {  // out of memory, or a socket cannot be watched
       loop_->schedule_at(*this, Time::clock::now() + milliseconds{10});
     }
-    for (auto* const job : waiting_) loop_->schedule(*job);
-    changed_.notify_all();
+    for (auto* const job : renewal_jobs_) loop_->schedule(*job);
+    step_finished_.notify_all();
     guard.unlock();
     for (const auto& [lease, failure] : released) {  // a callback may destroy the NodeSet
-      const auto how = failure ? Event::Kind::abandoned : lease->end_of_release();
+      const auto how = failure ? Event::Kind::abandoned : lease->release_outcome();
       if (how == Event::Kind::lost) {
-        lease->report->notify_loss(lease->lost_by());
+        lease->deferred_unlock_report->notify_loss(lease->recorded_loss_reason());
       } else {
-        lease->report->notify(how, failure ? &*failure : nullptr);
+        lease->deferred_unlock_report->notify(how, failure ? &*failure : nullptr);
       }
     }
   }
 
  private:
   /// Releases that have finished in one step, each with its failure, if any.
-  using Released = std::vector<std::pair<QuorumLeasePtr, std::optional<Failure>>>;
+  using FinishedReleases = std::vector<std::pair<QuorumLeasePtr, std::optional<Failure>>>;
 
   /// Adds `lease` to the leases for which advance() sends requests, and schedules the keeper on the
   /// I/O loop. Requires mutex_.
-  void serve(const QuorumLeasePtr& lease) {
-    leases_.insert(lease);
+  void activate_lease(const QuorumLeasePtr& lease) {
+    active_leases_.insert(lease);
     loop_->schedule(*this);
   }
   /// Advances one lock. Returns the time at which to do so again if no reply arrives, or nothing if
   /// the lock needs no more work. Appends a finished release to `released`.
-  std::optional<Time> advance(const QuorumLeasePtr& lease, Released& released) {
+  std::optional<Time> advance_lease(const QuorumLeasePtr& lease, FinishedReleases& released) {
     const auto now = Time::clock::now();
-    if (!lease->report) {
-      const auto due = channels_->serve(lease, now);
+    if (!lease->deferred_unlock_report) {
+      const auto due = channels_->queue_due_requests(lease, now);
       // Publish the expiry time that a majority guarantees. A lock that has already expired stays
       // lost.
       const auto end = lease->quorum.rule().held_until();
@@ -212,12 +219,12 @@ class QuorumKeeper final : public Loop::Job {
       return lease->quorum.is_idle() ? std::nullopt : std::optional{due};
     }
     try {
-      if (const auto due = channels_->release(lease, now)) return due;
+      if (const auto due = channels_->advance_release(lease, now)) return due;
       released.emplace_back(lease, std::nullopt);
     } catch (const Failure& failure) {
       released.emplace_back(lease, failure);
     }
-    for (auto& channel : *channels_) channel.forget(lease);
+    for (auto& channel : *channels_) channel.ignore_replies_for(lease);
     return std::nullopt;
   }
   /// Returns the majority's result for the latest extension, or nothing if it is not known yet.
@@ -228,13 +235,13 @@ class QuorumKeeper final : public Loop::Job {
   }
 
   const std::shared_ptr<Loop> loop_;
-  const std::function<void(QuorumChannels&)> on_idle_;
-  std::mutex mutex_;                 // guards all below, and the QuorumState of every held lock
-  std::condition_variable changed_;  // notified after each step
+  const std::function<void(QuorumChannels&)> schedule_maintenance_;
+  std::mutex mutex_;  // guards all below, and the QuorumState of every held lock
+  std::condition_variable step_finished_;  // notified after each step
   std::optional<QuorumChannels> channels_;
-  std::set<QuorumLeasePtr> leases_;  // the locks that need work
-  Time next_run_ = never;            // when advance() runs next if no reply arrives
-  std::set<Loop::Job*> waiting_;     // the renewal jobs that wait for results
+  std::set<QuorumLeasePtr> active_leases_;  // the locks that need work
+  Time next_run_ = never;                   // when advance() runs next if no reply arrives
+  std::set<Loop::Job*> renewal_jobs_;       // the renewal jobs that wait for results
 };
 
 /// The job that renews a batch of leases through a QuorumKeeper. It ends when a majority has
@@ -250,8 +257,9 @@ class QuorumRenewal final : public RenewalJob {
   /// stored their results, which it does at the time limit at the latest.
   void advance() noexcept override {
     try {
-      if (!std::exchange(has_begun_, true)) keeper_.renew(leases, *this);
-      if (!keeper_.has_renewed(leases, limit)) return loop_.schedule_at(*this, limit);
+      if (!std::exchange(has_begun_, true)) keeper_.start_renewal(leases, *this);
+      if (!keeper_.try_collect_renewal_results(leases, limit))
+        return loop_.schedule_at(*this, limit);
     } catch (const std::exception&) {  // out of memory
       for (const auto& lease : leases) lease->latest_renewal = {{}, false};
     }
@@ -262,7 +270,7 @@ class QuorumRenewal final : public RenewalJob {
  private:
   /// Stops waiting for the keeper's results. The keeper still finishes the extensions that it has
   /// begun.
-  void give_up() noexcept override { keeper_.forget(*this); }
+  void give_up() noexcept override { keeper_.unregister_renewal_job(*this); }
 
   Loop& loop_;
   QuorumKeeper& keeper_;

@@ -40,23 +40,25 @@ class ConnectNotifier : Pinned {
  public:
   /// Creates a notifier whose notify() calls `wake`. If `wake` is null, notify() makes descriptor()
   /// readable instead.
-  explicit ConnectNotifier(std::function<void()> wake) : wake_(std::move(wake)) {
-    if (!wake_) wakeup_fd_.emplace();
+  explicit ConnectNotifier(std::function<void()> wake) : wake_caller_(std::move(wake)) {
+    if (!wake_caller_) wakeup_fd_.emplace();
   }
 
-  /// Records a notification for take(), and wakes the thread or job that waits for the connection.
-  /// If the constructor got a `wake` function, calls it. Otherwise makes descriptor() readable.
+  /// Records a notification for consume_notification(), and wakes the thread or job that waits for
+  /// the connection. If the constructor got a `wake` function, calls it. Otherwise makes
+  /// descriptor() readable.
   void notify() noexcept {
     const std::lock_guard guard{mutex_};
-    has_connected_ = true;
-    wake_ ? wake_() : wakeup_fd_->send();
+    is_notified_ = true;
+    wake_caller_ ? wake_caller_() : wakeup_fd_->send();
   }
-  /// Returns whether notify() has been called since the previous take(), and clears that state.
-  [[nodiscard]] bool take() noexcept {
-    if (!has_connected_) return false;
+  /// Returns whether notify() has been called since the previous consume_notification(), and clears
+  /// that state.
+  [[nodiscard]] bool consume_notification() noexcept {
+    if (!is_notified_) return false;
     const std::lock_guard guard{mutex_};
     if (wakeup_fd_) wakeup_fd_->drain();
-    return has_connected_.exchange(false);
+    return is_notified_.exchange(false);
   }
   /// Returns the descriptor that notify() makes readable. Returns system::no_socket if `wake` is
   /// used instead, or the system cannot provide one.
@@ -65,23 +67,23 @@ class ConnectNotifier : Pinned {
   }
 
  private:
-  const std::function<void()> wake_;
+  const std::function<void()> wake_caller_;
   std::mutex mutex_;
   std::optional<system::WakeupFd> wakeup_fd_;
-  std::atomic<bool> has_connected_{false};
+  std::atomic<bool> is_notified_{false};
 };
 
 /// One server of a QuorumLock, shared by all QuorumLocks that use its Client. It supplies
 /// connections, and tracks whether the server is reachable.
 ///
 /// A caller talks to several nodes at the same time, and must not block on one that is down. So
-/// take() returns only connections that exist, and open() connects on the I/O loop and notifies the
-/// caller. While the server is down, all callers share one attempt, with a back-off between
-/// attempts.
+/// take_connection() returns only connections that exist, and request_connection() connects on the
+/// I/O loop and notifies the caller. While the server is down, all callers share one attempt, with
+/// a back-off between attempts.
 ///
 /// An overdue reply may mean a stalled server or a dead connection. The node sets aside the
 /// connection on which the reply is overdue. It then hands out no idle connections until the server
-/// sends that reply, or replies on a new connection: see keep_late().
+/// sends that reply, or replies on a new connection: see set_aside_overdue_connection().
 ///
 /// Thread-safe. No function waits for the server.
 class Node : Pinned {
@@ -106,7 +108,7 @@ class Node : Pinned {
     std::vector<std::shared_ptr<ConnectJob>> all;
     {
       const std::lock_guard guard{mutex_};
-      all.swap(attempts_);
+      all.swap(connect_jobs_);
     }
     for (const auto& attempt : all) loop_->end(*attempt);
   }
@@ -114,73 +116,77 @@ class Node : Pinned {
   /// Returns an unused connection, or null if there is none. Set `replaces` if the caller's last
   /// connection has timed out: a new connection is then preferred, because the idle ones may be
   /// dead, too.
-  [[nodiscard]] std::unique_ptr<Connection> take(bool replaces) {
-    if (auto late = has_late_ ? take_late() : nullptr) return late;
-    if (auto opened = replaces ? take_opened() : nullptr) return opened;
-    while (!is_silent_) {
+  [[nodiscard]] std::unique_ptr<Connection> take_connection(bool replaces) {
+    if (auto late = has_overdue_connection_ ? take_recovered_connection() : nullptr) return late;
+    if (auto opened = replaces ? take_new_connection() : nullptr) return opened;
+    while (!is_unresponsive_) {
       auto idle = pool_.take(0, ConnectionPool::Choice::unreserved);
       if (!idle) break;
-      if (!is_overdue(*idle)) {
+      if (!is_overdue_after_reading(*idle)) {
         idle->set_observer(health_);
         return idle;
       }
-      keep_late(std::move(idle));
+      set_aside_overdue_connection(std::move(idle));
     }
-    return take_opened();
+    return take_new_connection();
   }
 
   /// Requests a new connection, and returns the state of the node. When the attempt has succeeded
   /// or failed, notifies `arrival`, unless the caller has cancelled its wait; the caller then tries
-  /// take(). If the server is down, all callers share one attempt. Set `has_waited` if the caller
-  /// has already waited for an attempt: if that one failed, no other is started.
-  [[nodiscard]] State open(const std::shared_ptr<ConnectNotifier>& arrival, bool has_waited) {
+  /// take_connection(). If the server is down, all callers share one attempt. Set `has_waited` if
+  /// the caller has already waited for an attempt: if that one failed, no other is started.
+  [[nodiscard]] State request_connection(const std::shared_ptr<ConnectNotifier>& arrival,
+                                         bool has_waited) {
     const std::lock_guard guard{mutex_};
-    const bool is_waiting = waiting_.find(arrival) != waiting_.end();
+    const bool is_waiting = connection_waiters_.find(arrival) != connection_waiters_.end();
     if (has_waited && !is_waiting && is_down_) return State::backing_off;
-    const auto wanted = is_down_ ? 1 : waiting_.size() + (is_waiting ? 0 : 1);
-    if (attempts_.size() + opened_.size() < wanted && Time::clock::now() >= next_attempt_) {
+    const auto wanted = is_down_ ? 1 : connection_waiters_.size() + (is_waiting ? 0 : 1);
+    if (connect_jobs_.size() + new_connections_.size() < wanted &&
+        Time::clock::now() >= next_connect_at_) {
       try {
-        begin();
+        start_connect_job();
       } catch (const Failure& failure) {  // no thread can be started
-        health_->failed(RequestKind::connect, failure);
+        health_->record_failure(RequestKind::connect, failure);
         is_down_ = true;
       }
     }
-    if (attempts_.empty() && opened_.empty()) return State::backing_off;
-    waiting_.insert(arrival);
-    if (!opened_.empty()) arrival->notify();
-    return is_down_ ? State::reconnecting : is_slow_ ? State::slow : State::opening;
+    if (connect_jobs_.empty() && new_connections_.empty()) return State::backing_off;
+    connection_waiters_.insert(arrival);
+    if (!new_connections_.empty()) arrival->notify();
+    return is_down_ ? State::reconnecting : is_slow_to_connect_ ? State::slow : State::opening;
   }
-  /// Cancels the wait that open() began. A connection that is being opened for it goes to the next
-  /// caller.
-  void cancel_wait(const std::shared_ptr<ConnectNotifier>& arrival) noexcept {
+  /// Cancels the wait that request_connection() began. A connection that is being opened for it
+  /// goes to the next caller.
+  void cancel_connection_request(const std::shared_ptr<ConnectNotifier>& arrival) noexcept {
     const std::lock_guard guard{mutex_};
-    waiting_.erase(arrival);
+    connection_waiters_.erase(arrival);
   }
 
   /// Returns whether a connection is being opened, or is open but not taken yet. That happens if
   /// its caller has found another connection meanwhile.
-  [[nodiscard]] bool has_spare() {
+  [[nodiscard]] bool has_untaken_connection() {
     const std::lock_guard guard{mutex_};
-    return !attempts_.empty() || !opened_.empty();
+    return !connect_jobs_.empty() || !new_connections_.empty();
   }
   /// Moves new connections that no caller has taken into the Client's pool. Also moves the
-  /// connection that keep_late() has set aside, if its overdue reply has arrived.
-  void share_connections() {
+  /// connection that set_aside_overdue_connection() has set aside, if its overdue reply has
+  /// arrived.
+  void move_unused_connections_to_pool() {
     std::vector<std::unique_ptr<Connection>> opened;
     {
       const std::lock_guard guard{mutex_};
-      opened.swap(opened_);
+      opened.swap(new_connections_);
     }
     for (auto& each : opened) pool_.give_back(std::move(each));
-    pool_.give_back(take_late());
+    pool_.give_back(take_recovered_connection());
   }
 
   /// Returns a connection to the pool, possibly with pending replies. `is_late` is true if the
   /// caller found a reply overdue. The server is marked as unresponsive only if it has not replied
   /// for command_timeout, because the caller's own timeout may be much shorter.
   void return_to_pool(std::unique_ptr<Connection> connection, bool is_late) noexcept {
-    if (is_late && is_silent_for_long(*connection)) return keep_late(std::move(connection));
+    if (is_late && is_reply_overdue(*connection))
+      return set_aside_overdue_connection(std::move(connection));
     pool_.give_back(std::move(connection));
   }
 
@@ -191,20 +197,20 @@ class Node : Pinned {
   ///
   /// The I/O loop resends the unconfirmed releases of `connection`. If the connection is dead and
   /// no caller uses this node again, those releases would otherwise never be resent.
-  void keep_late(std::unique_ptr<Connection> connection) noexcept {
+  void set_aside_overdue_connection(std::unique_ptr<Connection> connection) noexcept {
     const bool is_half_closed = connection->is_half_closed();
     if (!is_half_closed) outbox_.send_later(connection->take_unanswered());
     std::vector<std::unique_ptr<Connection>> spares;  // these may be dead too
     {
       const std::lock_guard guard{mutex_};
-      spares.swap(opened_);
-      health_->failed(RequestKind::connect, errc::timed_out, "no answer within the timeout",
-                      Failure::Kind::transient);
-      is_silent_ = is_down_ = true;
+      spares.swap(new_connections_);
+      health_->record_failure(RequestKind::connect, errc::timed_out, "no answer within the timeout",
+                              Failure::Kind::transient);
+      is_unresponsive_ = is_down_ = true;
       if (!is_half_closed) {
-        late_since_ = connection->silent_since();
-        std::swap(late_, connection);
-        has_late_ = true;
+        overdue_request_sent_at_ = connection->silent_since();
+        std::swap(overdue_connection_, connection);
+        has_overdue_connection_ = true;
       }
     }
     is_half_closed ? pool_.give_back(std::move(connection)) : discard(std::move(connection));
@@ -213,29 +219,30 @@ class Node : Pinned {
   /// Closes a connection that has failed, and records `failure`. If the connection has failed
   /// during its first use, the node connects again only after an exponential back-off. Otherwise
   /// the back-off is reset.
-  void give_up(std::unique_ptr<Connection> connection, const Failure& failure) noexcept {
-    health_->failed(RequestKind::connect, failure);
+  void close_failed_connection(std::unique_ptr<Connection> connection,
+                               const Failure& failure) noexcept {
+    health_->record_failure(RequestKind::connect, failure);
     const bool was_good = connection->has_served_an_operation();
     discard(std::move(connection));
     const std::lock_guard guard{mutex_};
     if (was_good) {
       backoff_ = {};
     } else {
-      next_attempt_ = Time::clock::now() + backoff_.next();
+      next_connect_at_ = Time::clock::now() + backoff_.next();
     }
   }
 
   /// Marks the server as slow if a connection is still being opened, so that callers with a
   /// majority do not wait for it. It does not mark the server as down, because this caller may just
   /// have had little time.
-  void give_up_waiting() {
+  void mark_slow_if_connecting() {
     const std::lock_guard guard{mutex_};
-    is_slow_ = is_slow_ || !attempts_.empty();
+    is_slow_to_connect_ = is_slow_to_connect_ || !connect_jobs_.empty();
   }
 
   /// Hands `release` to the I/O loop, which resends it until the server confirms it or it is no
   /// longer needed.
-  void deliver(ReleasePtr release) { outbox_.send_later(std::move(release)); }
+  void send_release_later(ReleasePtr release) { outbox_.send_later(std::move(release)); }
 
   /// Returns the address and the connection settings of this node's server.
   [[nodiscard]] const Endpoint& endpoint() const noexcept { return endpoint_; }
@@ -251,58 +258,60 @@ class Node : Pinned {
   }
 
   /// Takes a new connection that no caller has used yet. Returns null if there is none.
-  [[nodiscard]] std::unique_ptr<Connection> take_opened() {
+  [[nodiscard]] std::unique_ptr<Connection> take_new_connection() {
     const std::lock_guard guard{mutex_};
     std::unique_ptr<Connection> opened;
-    while (!opened_.empty() && !opened) {
-      opened = std::move(opened_.back());
-      opened_.pop_back();
+    while (!new_connections_.empty() && !opened) {
+      opened = std::move(new_connections_.back());
+      new_connections_.pop_back();
       if (opened->stale()) opened.reset();
     }
     return opened;
   }
 
   /// Returns whether a reply on `connection` has been pending for longer than command_timeout.
-  [[nodiscard]] bool is_silent_for_long(const Connection& connection) const {
+  [[nodiscard]] bool is_reply_overdue(const Connection& connection) const {
     const auto since = connection.silent_since();
     return since != never && Time::clock::now() - since > endpoint_.command_timeout;
   }
   /// Reads the replies that have arrived, and returns whether one has still been pending for longer
   /// than command_timeout. Also returns true if the connection has failed.
-  [[nodiscard]] bool is_overdue(Connection& connection) const {
-    if (!is_silent_for_long(connection)) return false;
+  [[nodiscard]] bool is_overdue_after_reading(Connection& connection) const {
+    if (!is_reply_overdue(connection)) return false;
     try {
       connection.receive_pending();
-      return is_silent_for_long(connection);
+      return is_reply_overdue(connection);
     } catch (const std::exception&) {  // the connection is closed, or out of memory
       return true;
     }
   }
 
   /// Returns whether the server has caught up: the overdue reply has come on the connection that
-  /// keep_late() has set aside. Needs mutex_.
-  [[nodiscard]] bool has_caught_up() const noexcept try {
-    late_->receive_pending();
-    return (!late_->has_pending_replies() || late_->silent_since() > late_since_) &&
-           !is_silent_for_long(*late_);
+  /// set_aside_overdue_connection() has set aside. Needs mutex_.
+  [[nodiscard]] bool has_overdue_reply_arrived() const noexcept try {
+    overdue_connection_->receive_pending();
+    return (!overdue_connection_->has_pending_replies() ||
+            overdue_connection_->silent_since() > overdue_request_sent_at_) &&
+           !is_reply_overdue(*overdue_connection_);
   } catch (const std::exception&) {  // the connection is closed, or out of memory
     return false;
   }
-  /// Returns the connection that keep_late() has set aside, if its overdue reply has arrived. The
-  /// server then counts as reachable again. Otherwise returns null. If the server replies only on a
-  /// new connection, closes the late one, and the idle ones that may have died with it.
-  [[nodiscard]] std::unique_ptr<Connection> take_late() noexcept {
+  /// Returns the connection that set_aside_overdue_connection() has set aside, if its overdue reply
+  /// has arrived. The server then counts as reachable again. Otherwise returns null. If the server
+  /// replies only on a new connection, closes the late one, and the idle ones that may have died
+  /// with it.
+  [[nodiscard]] std::unique_ptr<Connection> take_recovered_connection() noexcept {
     std::unique_ptr<Connection> late;
     {
       const std::lock_guard guard{mutex_};
-      if (!late_) return nullptr;
-      const bool is_alive = has_caught_up();
-      if (!is_alive && is_silent_ && late_->is_in_sync()) return nullptr;
-      late = std::move(late_);
-      has_late_ = false;
+      if (!overdue_connection_) return nullptr;
+      const bool is_alive = has_overdue_reply_arrived();
+      if (!is_alive && is_unresponsive_ && overdue_connection_->is_in_sync()) return nullptr;
+      late = std::move(overdue_connection_);
+      has_overdue_connection_ = false;
       if (is_alive) {
-        is_silent_ = is_down_ = false;
-        health_->worked(RequestKind::connect);
+        is_unresponsive_ = is_down_ = false;
+        health_->record_success(RequestKind::connect);
         return late;
       }
     }
@@ -321,7 +330,8 @@ class Node : Pinned {
     explicit ConnectJob(Node& node) noexcept : node_(node) {}
 
     /// Starts or continues to open the connection, without blocking. Once that has succeeded or
-    /// failed, records the outcome in the node's health, and passes the result to Node::end().
+    /// failed, records the outcome in the node's health, and passes the result to
+    /// Node::on_connect_finished().
     void advance() noexcept override {
       auto& loop = *node_.loop_;
       loop.forget_sockets_of(*this);
@@ -334,65 +344,66 @@ class Node : Pinned {
         opened = connector.advance(pending_connection_);
         if (!opened)
           return loop.wait_for(*this, pending_connection_->polled(), pending_connection_->due());
-        node_.health_->round_trips.add(Time::clock::now() - begun_);
+        node_.health_->round_trips.add(Time::clock::now() - started_at_);
       } catch (const Failure& failure) {
-        node_.health_->failed(RequestKind::connect, failure);
+        node_.health_->record_failure(RequestKind::connect, failure);
       } catch (const std::exception& error) {  // out of memory, or OpenSSL is missing
-        node_.health_->failed(RequestKind::connect, errc::connection_failed, error.what(),
-                              Failure::Kind::final);
+        node_.health_->record_failure(RequestKind::connect, errc::connection_failed, error.what(),
+                                      Failure::Kind::final);
       }
-      node_.end(*this, std::move(opened));
+      node_.on_connect_finished(*this, std::move(opened));
     }
 
    private:
     Node& node_;
-    const Time begun_ = Time::clock::now();
+    const Time started_at_ = Time::clock::now();
     std::shared_ptr<PendingConnection> pending_connection_;  // null before the first step
   };
 
   /// Begins to open a new connection to the server, by scheduling a ConnectJob on the I/O loop.
   /// Does not wait. Requires mutex_. Throws Failure if the I/O loop cannot be started.
-  void begin() {
+  void start_connect_job() {
     loop_->start();
     const auto attempt = new_shared<ConnectJob>(*this);
-    attempts_.reserve(attempts_.size() + 1);
+    connect_jobs_.reserve(connect_jobs_.size() + 1);
     loop_->add(attempt);
-    attempts_.push_back(attempt);
+    connect_jobs_.push_back(attempt);
     loop_->schedule(*attempt);
   }
   /// Removes the finished `attempt` to connect. `opened` is the new connection, or null if the
   /// attempt has failed.
   ///
-  /// After a success, keeps the connection for take(), marks the server as reachable, and notifies
-  /// one or all of the waiting callers. After a failure, does nothing more if other attempts are
-  /// still running. Otherwise marks the server as down, starts the back-off, and notifies all
-  /// waiting callers.
-  void end(ConnectJob& attempt, std::unique_ptr<Connection> opened) noexcept {
+  /// After a success, keeps the connection for take_connection(), marks the server as reachable,
+  /// and notifies one or all of the waiting callers. After a failure, does nothing more if other
+  /// attempts are still running. Otherwise marks the server as down, starts the back-off, and
+  /// notifies all waiting callers.
+  void on_connect_finished(ConnectJob& attempt, std::unique_ptr<Connection> opened) noexcept {
     if (opened) opened->set_observer(health_);
     loop_->remove(attempt);
     std::set<std::shared_ptr<ConnectNotifier>> waiting;
     {
       const std::lock_guard guard{mutex_};
-      attempts_.erase(std::remove_if(attempts_.begin(), attempts_.end(),
-                                     [&](const auto& each) { return each.get() == &attempt; }),
-                      attempts_.end());
-      if (!opened && !attempts_.empty()) return;  // the other attempts decide
+      connect_jobs_.erase(std::remove_if(connect_jobs_.begin(), connect_jobs_.end(),
+                                         [&](const auto& each) { return each.get() == &attempt; }),
+                          connect_jobs_.end());
+      if (!opened && !connect_jobs_.empty()) return;  // the other attempts decide
       const bool was_down = std::exchange(is_down_, !opened);
       if (opened) {
         try {
-          opened_.push_back(std::move(opened));
+          new_connections_.push_back(std::move(opened));
         } catch (const std::exception&) {  // out of memory: callers try again
         }
-        is_silent_ = is_slow_ = false;
-        next_attempt_ = Time::min();
-        health_->worked(RequestKind::connect);
+        is_unresponsive_ = is_slow_to_connect_ = false;
+        next_connect_at_ = Time::min();
+        health_->record_success(RequestKind::connect);
       } else {
-        next_attempt_ = Time::clock::now() + backoff_.next();
+        next_connect_at_ = Time::clock::now() + backoff_.next();
       }
-      if (was_down || is_down_ || waiting_.size() > attempts_.size() + 1) {  // wake all
-        waiting.swap(waiting_);
-      } else if (!waiting_.empty()) {  // each other caller has its own attempt
-        waiting.insert(waiting_.extract(waiting_.begin()));
+      if (was_down || is_down_ ||
+          connection_waiters_.size() > connect_jobs_.size() + 1) {  // wake all
+        waiting.swap(connection_waiters_);
+      } else if (!connection_waiters_.empty()) {  // each other caller has its own attempt
+        waiting.insert(connection_waiters_.extract(connection_waiters_.begin()));
       }
     }
     for (const auto& arrival : waiting) arrival->notify();
@@ -406,20 +417,22 @@ class Node : Pinned {
   const std::shared_ptr<NodeHealth> health_ = std::make_shared<NodeHealth>();
   /// Whether the server is unresponsive, so that no idle connection is handed out. Written with
   /// mutex_ held.
-  std::atomic<bool> is_silent_{false};
-  /// Whether late_ is set. Written with mutex_ held.
-  std::atomic<bool> has_late_{false};
-  std::mutex mutex_;                                   // guards all below
-  std::vector<std::unique_ptr<Connection>> opened_;    // new connections, not taken yet
-  std::unique_ptr<Connection> late_;                   // see keep_late(); may be null
-  Time late_since_{};                                  // when the overdue request was sent
-  std::vector<std::shared_ptr<ConnectJob>> attempts_;  // the running attempts to connect
-  /// Whether the server has failed and not recovered since; and whether give_up_waiting() has
-  /// marked it as slow.
-  bool is_down_ = false, is_slow_ = false;
-  std::set<std::shared_ptr<ConnectNotifier>> waiting_;  // callers that wait for a connection
+  std::atomic<bool> is_unresponsive_{false};
+  /// Whether overdue_connection_ is set. Written with mutex_ held.
+  std::atomic<bool> has_overdue_connection_{false};
+  std::mutex mutex_;                                          // guards all below
+  std::vector<std::unique_ptr<Connection>> new_connections_;  // new connections, not taken yet
+  /// See set_aside_overdue_connection(); may be null.
+  std::unique_ptr<Connection> overdue_connection_;
+  Time overdue_request_sent_at_{};                         // when the overdue request was sent
+  std::vector<std::shared_ptr<ConnectJob>> connect_jobs_;  // the running attempts to connect
+  /// Whether the server has failed and not recovered since; and whether mark_slow_if_connecting()
+  /// has marked it as slow.
+  bool is_down_ = false, is_slow_to_connect_ = false;
+  /// Callers that wait for a connection.
+  std::set<std::shared_ptr<ConnectNotifier>> connection_waiters_;
   Backoff backoff_;
-  Time next_attempt_ = Time::min();  // the earliest time for the next attempt to connect
+  Time next_connect_at_ = Time::min();  // the earliest time for the next attempt to connect
 };
 
 }  // namespace redis_lock::detail

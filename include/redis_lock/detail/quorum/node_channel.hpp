@@ -28,7 +28,7 @@ struct QuorumLease : Lease {
   /// Returns Event::Kind::released if the lock was held until its release, and Event::Kind::lost
   /// otherwise. If the replies to the release show a loss, records that loss in the lease. Call it
   /// after the release has finished.
-  [[nodiscard]] Event::Kind end_of_release() noexcept {
+  [[nodiscard]] Event::Kind release_outcome() noexcept {
     const auto result = quorum.majority_result();
     if (result && detail::is_lost(*result)) found_lost(reason_of(*result));
     return is_lost() ? Event::Kind::lost : Event::Kind::released;
@@ -36,37 +36,41 @@ struct QuorumLease : Lease {
 
   /// Creates the PendingRelease for `request`. All nodes usually have the same id, so their
   /// releases share one description of the key.
-  [[nodiscard]] ReleasePtr release_of(const NodeRequest& request) {
+  [[nodiscard]] ReleasePtr make_pending_release(const NodeRequest& request) {
     const auto until = quorum.phase() == QuorumState::Phase::released ? kept_until : Time::min();
     const auto signal = request.wakes ? std::string_view{signal_expire} : std::string_view{};
-    if (!release_target || release_target->id != request.id ||
-        release_target->kept_until != until || !request.wakes)
-      release_target = std::make_shared<const ReleaseTarget>(
+    if (!cached_release_target || cached_release_target->id != request.id ||
+        cached_release_target->kept_until != until || !request.wakes)
+      cached_release_target = std::make_shared<const ReleaseTarget>(
           ReleaseTarget{keys, request.id, std::string{signal}, until});
-    return std::make_unique<PendingRelease>(release_target, after(request.sent, request.lease));
+    return std::make_unique<PendingRelease>(cached_release_target,
+                                            after(request.sent, request.lease));
   }
 
   /// The state machine. During an acquisition or a release, only that operation uses it. While the
   /// lock is held, the mutex of the QuorumKeeper guards it.
   QuorumState quorum;
-  /// The key and id of the latest release_of(), cached for the next node. Guarded like `quorum`.
-  std::shared_ptr<const ReleaseTarget> release_target;
+  /// The key and id of the latest make_pending_release(), cached for the next node. Guarded like
+  /// `quorum`.
+  std::shared_ptr<const ReleaseTarget> cached_release_target;
   /// Reports the result of an unlock() that does not wait. Empty for any other unlock().
-  std::optional<DeferredUnlockReport> report;
-  Time released_at{};       // when the release began
-  Time release_by = never;  // when the release stops waiting for a majority
+  std::optional<DeferredUnlockReport> deferred_unlock_report;
+  Time release_began_at{};              // when the release began
+  Time release_reply_deadline = never;  // when the release stops waiting for a majority
 };
 using QuorumLeasePtr = std::shared_ptr<QuorumLease>;
 
-/// One caller's connection to one node, and its pending requests. ask() queues requests, send()
-/// pipelines them in one write, and receive() passes the replies to their leases, in order. A
-/// channel borrows its connection from the Node. It never blocks, and is not thread-safe.
+/// One caller's connection to one node, and its pending requests. queue_next_request() queues
+/// requests, send() pipelines them in one write, and receive() passes the replies to their leases,
+/// in order. A channel borrows its connection from the Node. It never blocks, and is not
+/// thread-safe.
 ///
 /// A reply becomes overdue in two stages, so that one slow node does not delay the majority. After
 /// a timeout derived from recent round trips, the node counts as unresponsive: the caller may
 /// decide without it, but the reply still counts if it arrives. The request fails only when a
-/// second, fixed timeout has elapsed too, which the constructor gets as `least`. Both times count
-/// from the send, plus any time for which the request may block. The connection is then replaced.
+/// second, fixed timeout has elapsed too, which the constructor gets as `min_request_timeout`. Both
+/// times count from the send, plus any time for which the request may block. The connection is then
+/// replaced.
 class NodeChannel {
  public:
   using Kind = NodeRequest::Kind;
@@ -74,16 +78,22 @@ class NodeChannel {
   using State = Node::State;
 
   /// Creates a channel to `its_node`, without a connection. `index` is the position of the node in
-  /// a QuorumState. `least` is the minimum time that the node gets to reply before a request fails.
-  /// `wake` is called when an attempt to connect has finished, to schedule a caller on the I/O
-  /// loop. A blocking caller passes null for `wake`. That caller waits for the descriptor from
-  /// polled(), and sets the member `is_ready` when the descriptor is ready.
-  NodeChannel(Node& its_node, std::size_t index, milliseconds least, std::function<void()> wake)
-      : node(its_node), index_(index), least_(least), wake_(std::move(wake)) {}
+  /// a QuorumState. `min_request_timeout` is the minimum time that the node gets to reply before a
+  /// request fails. `wake` is called when an attempt to connect has finished, to schedule a caller
+  /// on the I/O loop. A blocking caller passes null for `wake`. That caller waits for the
+  /// descriptor from polled(), and sets the member `is_socket_ready` when the descriptor is ready.
+  NodeChannel(Node& its_node, std::size_t index, milliseconds min_request_timeout,
+              std::function<void()> wake)
+      : node(its_node),
+        node_index_(index),
+        min_request_timeout_(min_request_timeout),
+        wake_caller_(std::move(wake)) {}
 
   /// Returns a new channel to the same node, with the same constructor arguments, and without a
   /// connection.
-  [[nodiscard]] NodeChannel sibling() const { return {node, index_, least_, wake_}; }
+  [[nodiscard]] NodeChannel make_channel_to_same_node() const {
+    return {node, node_index_, min_request_timeout_, wake_caller_};
+  }
 
   /// Takes a connection from the node if the channel has none, or starts opening one. Does not
   /// block. Returns `open` if requests can be sent now. Otherwise returns `connecting` if a
@@ -91,115 +101,123 @@ class NodeChannel {
   [[nodiscard]] Reachability connect(Time now) {
     if (has_timed_out_) {  // the connection may be dead although the node is healthy
       return_connection(true);
-      reconnect_by_ = now + std::max(least_, time_to_connect());
+      reconnect_deadline_ = now + std::max(min_request_timeout_, max_healthy_connect_time());
     }
-    if (!connection_ && now >= connect_at_) open(now);
+    if (!connection_ && now >= next_connect_at_) take_or_request_connection(now);
     if (connection_) return Reachability::open;
-    if (state_ == State::backing_off || reconnect_by_ == Time::min()) return Reachability::down;
-    return state_ == State::opening ? Reachability::connecting : Reachability::slow;
+    if (connect_state_ == State::backing_off || reconnect_deadline_ == Time::min())
+      return Reachability::down;
+    return connect_state_ == State::opening ? Reachability::connecting : Reachability::slow;
   }
   /// Returns the time at which to call connect() again if no notification arrives.
-  [[nodiscard]] Time connects_at() const noexcept {
-    return connection_ ? Time::min() : connect_at_;
+  [[nodiscard]] Time next_connect_at() const noexcept {
+    return connection_ ? Time::min() : next_connect_at_;
   }
   /// Returns the longest time that a healthy node should need to accept a new connection.
-  [[nodiscard]] milliseconds time_to_connect() const noexcept {
+  [[nodiscard]] milliseconds max_healthy_connect_time() const noexcept {
     return node.health().round_trips.reply_timeout(node.endpoint().command_timeout);
   }
   /// If the connection is still being opened, marks the node as slow, so that later callers with a
   /// majority do not wait for it.
-  void give_up_waiting() const {
-    if (state_ == State::opening) node.give_up_waiting();
+  void mark_slow_if_connecting() const {
+    if (connect_state_ == State::opening) node.mark_slow_if_connecting();
   }
 
   /// Queues the next request of `lease` for this node. The channel must have a connection, unless
   /// the request is a release: that is then handed to the I/O loop. A release that follows a
   /// pending BLPOP is sent immediately, and the connection is half-closed to end the BLPOP.
-  void ask(const QuorumLeasePtr& lease, Time now) {
-    auto request = lease->quorum.take_request(index_, now);
-    auto release = request.kind == Kind::release ? lease->release_of(request) : nullptr;
-    if (!connection_) return node.deliver(std::move(release));
-    const bool ends_wait = release && is_blocked();
-    asked_.push_back({lease, std::move(request), std::move(release)});
-    ++unsent_;
-    if (is_silent_) lease->quorum.on_overdue(index_);
+  void queue_next_request(const QuorumLeasePtr& lease, Time now) {
+    auto request = lease->quorum.take_request(node_index_, now);
+    auto release = request.kind == Kind::release ? lease->make_pending_release(request) : nullptr;
+    if (!connection_) return node.send_release_later(std::move(release));
+    const bool ends_wait = release && is_blocked_in_blpop();
+    requests_.push_back({lease, std::move(request), std::move(release)});
+    ++unsent_count_;
+    if (is_reply_overdue_) lease->quorum.on_overdue(node_index_);
     if (!ends_wait) return;
     (void)send();
     if (connection_) connection_->end_sending();
     return_connection();
   }
-  /// Queues `question`, a command that belongs to no lease; its result will be in `reply`. Does
+  /// Queues `query`, a command that belongs to no lease; its result will be in `query_reply`. Does
   /// nothing if the command is pending or has its reply, or if the node has failed twice. Returns
   /// whether a reply may still arrive. If `is_hurried` is true, returns whether one is expected
   /// soon.
-  [[nodiscard]] bool ask(const Commands& question, RequestKind kind, Time now, bool is_hurried) {
-    if (asked_.empty() && !reply && failures_ < 2 && connect(now) == Reachability::open) {
-      asked_.push_back({nullptr, {Kind::none, {}, now}, nullptr, kind, &question});
-      ++unsent_;
+  [[nodiscard]] bool queue_query(const Commands& query, RequestKind kind, Time now,
+                                 bool is_hurried) {
+    if (requests_.empty() && !query_reply && consecutive_failures_ < 2 &&
+        connect(now) == Reachability::open) {
+      requests_.push_back({nullptr, {Kind::none, {}, now}, nullptr, kind, &query});
+      ++unsent_count_;
     }
-    if (connection_) return !asked_.empty() && !(is_hurried && is_silent_);
-    if (reconnect_by_ == Time::min()) return false;
-    return state_ == State::opening || (!is_hurried && state_ != State::backing_off);
+    if (connection_) return !requests_.empty() && !(is_hurried && is_reply_overdue_);
+    if (reconnect_deadline_ == Time::min()) return false;
+    return connect_state_ == State::opening ||
+           (!is_hurried && connect_state_ != State::backing_off);
   }
   /// Discards future replies for `lease`, because another thread uses the lease from now on.
-  void forget(const QuorumLeasePtr& lease) noexcept {
-    for (auto& each : asked_) each.is_wanted = each.is_wanted && each.lease != lease;
+  void ignore_replies_for(const QuorumLeasePtr& lease) noexcept {
+    for (auto& each : requests_)
+      each.is_result_wanted = each.is_result_wanted && each.lease != lease;
   }
 
-  /// Returns whether ask() has queued requests that send() has not sent yet.
-  [[nodiscard]] bool has_unsent() const noexcept { return unsent_ > 0; }
+  /// Returns whether queue_next_request() has queued requests that send() has not sent yet.
+  [[nodiscard]] bool has_unsent() const noexcept { return unsent_count_ > 0; }
   /// Sends the queued requests in one write. Returns the time at which to call receive() if no
   /// reply arrives.
   [[nodiscard]] Time send() try {
-    if (unsent_ > 0) {
-      const auto first = asked_.end() - static_cast<std::ptrdiff_t>(unsent_);
+    if (unsent_count_ > 0) {
+      const auto first = requests_.end() - static_cast<std::ptrdiff_t>(unsent_count_);
       commands_.clear();
-      std::for_each(first, asked_.end(), [this](PendingRequest& each) { add_commands(each); });
-      unsent_ = 0;
+      std::for_each(first, requests_.end(), [this](PendingRequest& each) { add_commands(each); });
+      unsent_count_ = 0;
       reply_timeout_ = reply_timeout();
-      std::for_each(first, asked_.end(), [this](PendingRequest& each) {
-        const auto bytes = &each == &asked_.back() ? commands_.bytes() : std::string_view{};
+      std::for_each(first, requests_.end(), [this](PendingRequest& each) {
+        const auto bytes = &each == &requests_.back() ? commands_.bytes() : std::string_view{};
         send(each, bytes);
       });
     }
-    if (asked_.empty()) return reconnect_by_ == Time::min() ? never : reconnect_by_;
-    return std::min({wait_.nudge.at, wait_.silent_until, late_at(is_silent_)});
+    if (requests_.empty()) return reconnect_deadline_ == Time::min() ? never : reconnect_deadline_;
+    return std::min({blpop_timers_.nudge.at, blpop_timers_.silent_until,
+                     oldest_request_deadline(is_reply_overdue_)});
   } catch (const Failure& why) {
-    lose(why);
+    fail_and_disconnect(why);
     return Time::min();
   }
   /// Returns the descriptor to poll for a reply or for a new connection, or nothing if there is
   /// none to wait for.
   [[nodiscard]] std::optional<pollfd> polled() const noexcept {
-    if (!asked_.empty()) return connection_->polled();
-    if (wake_ || state_ == State::backing_off) return std::nullopt;
+    if (!requests_.empty()) return connection_->polled();
+    if (wake_caller_ || connect_state_ == State::backing_off) return std::nullopt;
     return pollfd{connect_notifier_->descriptor(), POLLIN, 0};
   }
   /// Reads the replies that have arrived, passes them to their leases, and handles timeouts.
   void receive() try {
-    if (connect_notifier_ && connect_notifier_->take()) connect_at_ = Time::min();
-    if (reconnect_by_ != never && Time::clock::now() >= reconnect_by_) reconnect_by_ = Time::min();
-    if (asked_.size() == unsent_) return;
+    if (connect_notifier_ && connect_notifier_->consume_notification())
+      next_connect_at_ = Time::min();
+    if (reconnect_deadline_ != never && Time::clock::now() >= reconnect_deadline_)
+      reconnect_deadline_ = Time::min();
+    if (requests_.size() == unsent_count_) return;
     if (!connection_->is_in_sync()) throw Failure{errc::connection_failed, "out of memory"};
     if (connection_->has_unsent()) connection_->flush();
-    if (wake_ || std::exchange(is_ready, false)) connection_->receive();
+    if (wake_caller_ || std::exchange(is_socket_ready, false)) connection_->receive();
     const auto now = Time::clock::now();
-    while (asked_.size() > unsent_) {
-      auto& first = asked_.front();
-      auto* const next = connection_->next(first.from);
+    while (requests_.size() > unsent_count_) {
+      auto& first = requests_.front();
+      auto* const next = connection_->next(first.first_reply_number);
       if (!next) return check_timeout(now);
-      replies_[first.received] = std::move(*next);
-      if (++first.received > 1) wait_.nudge.hurry(now);  // a BLPOP has ended
-      if (first.received == first.count) accept(now);
+      replies_[first.received_replies] = std::move(*next);
+      if (++first.received_replies > 1) blpop_timers_.nudge.hurry(now);  // a BLPOP has ended
+      if (first.received_replies == first.expected_replies) complete_oldest_request(now);
     }
     // Resend any release of an earlier user of this connection that got NOSCRIPT.
-    if (!connection_->has_pending_replies() && asked_.empty()) connection_->receive_pending();
+    if (!connection_->has_pending_replies() && requests_.empty()) connection_->receive_pending();
   } catch (const Failure& why) {
-    lose(why);
+    fail_and_disconnect(why);
   }
 
   /// Returns whether the channel has a connection, but no request that is queued or awaits a reply.
-  [[nodiscard]] bool is_idle() const noexcept { return connection_ && asked_.empty(); }
+  [[nodiscard]] bool is_idle() const noexcept { return connection_ && requests_.empty(); }
   /// Returns the connection to the node's pool. Pending replies and releases are left to the next
   /// user or the I/O loop. If `is_replaced` is true, no caller gets the connection again until the
   /// node replies on it.
@@ -208,30 +226,30 @@ class NodeChannel {
       (void)send();
     } catch (const std::exception&) {  // out of memory: the I/O loop sends the releases
     }
-    stop_opening();
-    drop(asked_);
-    asked_.clear();
+    cancel_connection_request();
+    abandon_requests(requests_);
+    requests_.clear();
     if (!connection_) return;
     needs_maintenance = needs_maintenance || connection_->has_pending_releases();
-    const bool is_late = std::exchange(is_silent_, false);
+    const bool is_late = std::exchange(is_reply_overdue_, false);
     has_timed_out_ = false;
-    if (is_replaced) return node.keep_late(std::move(connection_));
+    if (is_replaced) return node.set_aside_overdue_connection(std::move(connection_));
     node.return_to_pool(std::move(connection_), is_late);
   }
   /// Returns the connection to the pool, and clears the recorded failure.
   void reset() noexcept {
     return_connection();
     failure.reset();
-    failures_ = 0;
+    consecutive_failures_ = 0;
   }
 
   Node& node;
   /// Why the latest request or attempt to connect failed. Empty if it did not.
   std::optional<Failure> failure;
-  /// The reply to the `question` of ask(), once it has arrived.
-  std::optional<Reply> reply;
+  /// The reply to the `query` of queue_query(), once it has arrived.
+  std::optional<Reply> query_reply;
   /// Set by a blocking caller when its poll() has found the socket ready.
-  bool is_ready = false;
+  bool is_socket_ready = false;
   /// Whether the I/O loop must maintain the node's connections soon: a returned connection has
   /// unconfirmed releases, or a connection was requested that this channel may never take.
   bool needs_maintenance = false;
@@ -239,14 +257,15 @@ class NodeChannel {
  private:
   /// A request that has not received all its replies yet.
   struct PendingRequest {
-    QuorumLeasePtr lease;  // null for a `question`
+    QuorumLeasePtr lease;  // null for a `query`
     NodeRequest request;
     ReleasePtr release;  // null once it has been sent
     RequestKind kind = RequestKind::release;
-    const Commands* question = nullptr;
-    std::size_t count = 0, received = 0;  // the numbers of replies expected and received
-    Pipeline::Number from = 0;
-    bool is_wanted = lease != nullptr;  // whether to pass the result to the lease
+    const Commands* query = nullptr;
+    /// The numbers of replies expected and received.
+    std::size_t expected_replies = 0, received_replies = 0;
+    Pipeline::Number first_reply_number = 0;
+    bool is_result_wanted = lease != nullptr;  // whether to pass the result to the lease
   };
 
   /// The pause before the channel tries again to connect to a node that has failed.
@@ -255,12 +274,12 @@ class NodeChannel {
   /// trips are long.
   static constexpr milliseconds min_reply_timeout{20};
   /// The number of replies to the GET and the PTTL, which end a request that asks for the holder.
-  static constexpr std::size_t holder_replies = 2;
+  static constexpr std::size_t holder_reply_count = 2;
 
   /// Returns whether the last queued request is a BLPOP, so that the server would delay any further
   /// request on this connection.
-  [[nodiscard]] bool is_blocked() const noexcept {
-    return !asked_.empty() && asked_.back().request.kind == Kind::queue;
+  [[nodiscard]] bool is_blocked_in_blpop() const noexcept {
+    return !requests_.empty() && requests_.back().request.kind == Kind::queue;
   }
   /// Returns how long a reply may take before it counts as overdue. The time is derived from the
   /// node's recent round trips, its command_timeout and min_reply_timeout.
@@ -270,147 +289,156 @@ class NodeChannel {
   }
 
   /// Takes an idle connection from the node, or asks the node to open one.
-  void open(Time now) {
-    connection_ = node.take(reconnect_by_ != never);
+  void take_or_request_connection(Time now) {
+    connection_ = node.take_connection(reconnect_deadline_ != never);
     if (connection_) {
-      stop_opening();
+      cancel_connection_request();
       // An earlier user may have left a request that is still without a reply.
-      is_silent_ = connection_->has_pending_replies() &&
-                   connection_->silent_since() < now - reply_timeout() && !connection_->stale();
+      is_reply_overdue_ = connection_->has_pending_replies() &&
+                          connection_->silent_since() < now - reply_timeout() &&
+                          !connection_->stale();
       return;
     }
-    if (!connect_notifier_) connect_notifier_ = std::make_shared<ConnectNotifier>(wake_);
+    if (!connect_notifier_) connect_notifier_ = std::make_shared<ConnectNotifier>(wake_caller_);
     needs_maintenance = true;
-    state_ = node.open(connect_notifier_, state_ != State::backing_off);
-    connect_at_ = state_ == State::backing_off ? now + reconnect_pause : never;
-    if (state_ != State::backing_off) return;
+    connect_state_ =
+        node.request_connection(connect_notifier_, connect_state_ != State::backing_off);
+    next_connect_at_ = connect_state_ == State::backing_off ? now + reconnect_pause : never;
+    if (connect_state_ != State::backing_off) return;
     failure = node.health().connect_failure();
-    reconnect_by_ = never;
+    reconnect_deadline_ = never;
   }
   /// Stops waiting for a new connection, so that the next connect() starts afresh. An attempt to
   /// connect that is already running continues, for other callers.
-  void stop_opening() noexcept {
-    if (connect_notifier_) node.cancel_wait(std::exchange(connect_notifier_, nullptr));
-    state_ = State::backing_off;
-    connect_at_ = Time::min();
-    reconnect_by_ = never;
+  void cancel_connection_request() noexcept {
+    if (connect_notifier_)
+      node.cancel_connection_request(std::exchange(connect_notifier_, nullptr));
+    connect_state_ = State::backing_off;
+    next_connect_at_ = Time::min();
+    reconnect_deadline_ = never;
   }
 
   /// Appends the commands for a request to commands_, and records how many replies to expect.
-  void add_commands(PendingRequest& asked) {
+  void add_commands(PendingRequest& pending) {
     const auto before = commands_.size();
-    if (asked.question) {
-      commands_.add_again(*asked.question, 0);
-    } else if (asked.release) {
+    if (pending.query) {
+      commands_.add_again(*pending.query, 0);
+    } else if (pending.release) {
       // Send the script's text: by the time a slow node replies NOSCRIPT, the program may have
       // exited.
-      add_call(commands_, asked.release->script_call(), SendScript::as_text);
-    } else if (asked.request.kind == Kind::read) {
-      asked.kind = RequestKind::query_holder;
-      commands_.add({"GET", asked.lease->keys->lock}).add({"PTTL", asked.lease->keys->lock});
-    } else if (asked.request.kind == Kind::extend) {
-      asked.kind = RequestKind::extend;
-      const auto expire = std::to_string(asked.request.lease.count());
-      add_call(commands_, extend_call(*asked.lease->keys, asked.request.id, expire),
+      add_call(commands_, pending.release->script_call(), SendScript::as_text);
+    } else if (pending.request.kind == Kind::read) {
+      pending.kind = RequestKind::query_holder;
+      commands_.add({"GET", pending.lease->keys->lock}).add({"PTTL", pending.lease->keys->lock});
+    } else if (pending.request.kind == Kind::extend) {
+      pending.kind = RequestKind::extend;
+      const auto expire = std::to_string(pending.request.lease.count());
+      add_call(commands_, extend_call(*pending.lease->keys, pending.request.id, expire),
                SendScript::as_text);
     } else {
-      asked.kind = asked.request.asks_holder ? RequestKind::query_holder : RequestKind::vote;
-      if (asked.request.kind == Kind::queue) add_wait(asked);
-      const auto& keys = *asked.lease->keys;
-      const auto expire = std::to_string(asked.request.lease.count());
-      commands_.add({"SET", keys.lock, asked.request.id, "NX", "PX", expire});
+      pending.kind = pending.request.asks_holder ? RequestKind::query_holder : RequestKind::vote;
+      if (pending.request.kind == Kind::queue) add_blpop(pending);
+      const auto& keys = *pending.lease->keys;
+      const auto expire = std::to_string(pending.request.lease.count());
+      commands_.add({"SET", keys.lock, pending.request.id, "NX", "PX", expire});
       // Check that the server runs scripts, without which the lock could never be released. The
       // release script is called without an id, which can match no holder.
       if (!connection_->capabilities().runs_scripts)
         commands_.add({"eval", release_script.text, "2", keys.lock, keys.signal});
-      if (asked.request.asks_holder) commands_.add({"GET", keys.lock}).add({"PTTL", keys.lock});
+      if (pending.request.asks_holder) commands_.add({"GET", keys.lock}).add({"PTTL", keys.lock});
     }
-    asked.count = commands_.size() - before;
-    if (replies_.size() < asked.count) replies_.resize(asked.count);
+    pending.expected_replies = commands_.size() - before;
+    if (replies_.size() < pending.expected_replies) replies_.resize(pending.expected_replies);
   }
   /// Appends the probe and the BLPOP that precede the SET of a Kind::queue request, and starts the
-  /// timers in wait_. Raises `asked.request.wait` to the longest time that the server may block.
-  void add_wait(PendingRequest& asked) {
-    const auto& keys = *asked.lease->keys;
+  /// timers in blpop_timers_. Raises `asked.request.blpop_timeout` to the longest time that the
+  /// server may block.
+  void add_blpop(PendingRequest& pending) {
+    const auto& keys = *pending.lease->keys;
     const bool whole_seconds = connection_->capabilities().whole_seconds;
-    auto& wait = asked.request.wait;
+    auto& wait = pending.request.blpop_timeout;
     if (whole_seconds) wait = std::chrono::ceil<std::chrono::seconds>(wait);
     // While the lock is held, a signal from an earlier release is stale, and would end the BLPOP
     // immediately. The probe removes it.
-    add_call(commands_, probe_call(keys, ProbeMode::inspect, asked.lease->signal_expire),
+    add_call(commands_, probe_call(keys, ProbeMode::inspect, pending.lease->signal_expire),
              SendScript::as_text);
     commands_.add({"BLPOP", keys.signal, in_seconds(wait, whole_seconds)});
-    asked.kind = RequestKind::wait;
+    pending.kind = RequestKind::wait;
     connection_->mark_waiting(true);
     wait += blocking_slack(whole_seconds);
-    wait_.nudge = {after(asked.request.sent, wait + milliseconds{1})};
-    wait_.silent_until = asked.request.sent + longest_silence;
+    blpop_timers_.nudge = {after(pending.request.sent, wait + milliseconds{1})};
+    blpop_timers_.silent_until = pending.request.sent + longest_silence;
   }
 
   /// Returns a request that NodeHealth records as `kind`. Another caller may use the connection
   /// before the replies have arrived, unless the request blocks in the server.
-  [[nodiscard]] static SentRequest labelled(RequestKind kind, ReleasePtr release = nullptr) {
+  [[nodiscard]] static SentRequest make_sent_request(RequestKind kind,
+                                                     ReleasePtr release = nullptr) {
     return {kind == RequestKind::wait, std::move(release), static_cast<int>(kind)};
   }
-  /// Tells the connection which replies to expect for `asked`, and sends `bytes`.
+  /// Tells the connection which replies to expect for `pending`, and sends `bytes`.
   ///
   /// NodeHealth records the SET and the scripting check as RequestKind::vote, even if a GET and a
   /// PTTL follow them. Otherwise the next successful read would clear the failure of a node that
   /// refuses only writes or scripts.
-  void send(PendingRequest& asked, std::string_view bytes) {
-    const auto sent = asked.request.sent;
-    if (asked.request.kind == Kind::take && asked.request.asks_holder) {
-      asked.from =
-          connection_->send({}, asked.count - holder_replies, sent, labelled(RequestKind::vote));
-      (void)connection_->send(bytes, holder_replies, sent, labelled(asked.kind));
+  void send(PendingRequest& pending, std::string_view bytes) {
+    const auto sent = pending.request.sent;
+    if (pending.request.kind == Kind::take && pending.request.asks_holder) {
+      pending.first_reply_number =
+          connection_->send({}, pending.expected_replies - holder_reply_count, sent,
+                            make_sent_request(RequestKind::vote));
+      (void)connection_->send(bytes, holder_reply_count, sent, make_sent_request(pending.kind));
     } else {
-      asked.from = connection_->send(bytes, asked.count, sent,
-                                     labelled(asked.kind, std::move(asked.release)));
+      pending.first_reply_number =
+          connection_->send(bytes, pending.expected_replies, sent,
+                            make_sent_request(pending.kind, std::move(pending.release)));
     }
   }
 
   /// Completes the oldest request, whose replies have all arrived, and passes the result to its
   /// lease.
-  void accept(Time now) {
-    const auto done = std::move(asked_.front());
-    asked_.pop_front();
+  void complete_oldest_request(Time now) {
+    const auto done = std::move(requests_.front());
+    requests_.pop_front();
     auto& health = node.health();
     if (done.kind == RequestKind::wait) {
-      wait_ = {never};
+      blpop_timers_ = {never};
       connection_->mark_waiting(false);
     } else {
       health.round_trips.add(now - done.request.sent);
     }
-    if (!asked_.empty()) reply_timeout_ = reply_timeout();
-    is_silent_ = has_timed_out_ = false;
+    if (!requests_.empty()) reply_timeout_ = reply_timeout();
+    is_reply_overdue_ = has_timed_out_ = false;
     failure.reset();
-    failures_ = 0;
+    consecutive_failures_ = 0;
     try {
-      const auto answer = answer_to(done);
+      const auto answer = parse_replies(done);
       if (done.kind == RequestKind::vote && !is_lost(answer.result))
-        health.worked(RequestKind::query_holder);
-      if (done.is_wanted) done.lease->quorum.on_reply(index_, done.request, answer, now);
+        health.record_success(RequestKind::query_holder);
+      if (done.is_result_wanted)
+        done.lease->quorum.on_reply(node_index_, done.request, answer, now);
     } catch (const Failure& refusal) {
       failure = refusal;
-      failures_ = 2;  // a retry would get the same error
-      if (done.is_wanted) done.lease->quorum.on_failure(index_, done.request, true, now);
+      consecutive_failures_ = 2;  // a retry would get the same error
+      if (done.is_result_wanted)
+        done.lease->quorum.on_failure(node_index_, done.request, true, now);
     }
   }
   /// Parses the replies to the request `done`. Returns the result of its SET or script, and the
   /// other holder with its remaining lease if those were read. A key that another id holds is a
-  /// normal result. If the request consists of the caller's own commands (`done.question`), stores
-  /// the first reply in this channel's member `reply`, and returns an empty answer. Throws Failure
-  /// if the node has replied with an error.
-  [[nodiscard]] NodeAnswer answer_to(const PendingRequest& done) {
+  /// normal result. If the request consists of the caller's own commands (`done.query`), stores
+  /// the first reply in this channel's member `query_reply`, and returns an empty answer. Throws
+  /// Failure if the node has replied with an error.
+  [[nodiscard]] NodeAnswer parse_replies(const PendingRequest& done) {
     auto next = replies_.cbegin();
-    if (done.question) {
+    if (done.query) {
       expect_no_error(*next);
-      reply = *next;
+      query_reply = *next;
       return {};
     }
     if (done.kind == RequestKind::extend) return {script_result_of(*next)};
     if (done.kind == RequestKind::release) return {script_result_of(*next, "the release script")};
-    if (done.request.kind == Kind::read) return holder_in(next[0], next[1]);
+    if (done.request.kind == Kind::read) return parse_holder(next[0], next[1]);
     const Reply* refusal = nullptr;  // the error reply to the probe or the BLPOP
     if (done.kind == RequestKind::wait) {
       if (next->is_error()) refusal = &*next;
@@ -428,88 +456,92 @@ class NodeChannel {
     if (next->is_ok()) return {ScriptResult::ok};
     if (refusal) throw failure_of(*refusal);
     if (!done.request.asks_holder) return {ScriptResult::other_holder};
-    return holder_in(replies_[done.count - holder_replies], replies_[done.count - 1]);
+    return parse_holder(replies_[done.expected_replies - holder_reply_count],
+                        replies_[done.expected_replies - 1]);
   }
   /// Returns an answer of `other_holder`, with the holder's id from the reply `value` to GET, and
   /// its remaining lease from the reply `left` to PTTL. The id is empty if the key does not exist.
   /// Throws Failure if a reply is an error or malformed.
-  [[nodiscard]] static NodeAnswer holder_in(const Reply& value, const Reply& left) {
+  [[nodiscard]] static NodeAnswer parse_holder(const Reply& value, const Reply& left) {
     const auto id = string_of(value, "GET");
     return {ScriptResult::other_holder, id && id->empty() ? "?" : id.value_or(""), ttl_of(left)};
   }
 
-  /// Returns the time at which the oldest request reaches its next stage. If `is_silent` is false,
+  /// Returns the time at which the oldest request reaches its next stage. If `is_overdue` is false,
   /// that is when its reply becomes overdue. If true, that is when the request fails.
-  [[nodiscard]] Time late_at(bool is_silent) const {
-    const auto& request = asked_.front().request;
+  [[nodiscard]] Time oldest_request_deadline(bool is_overdue) const {
+    const auto& request = requests_.front().request;
     return after(request.sent,
-                 request.wait + std::max(reply_timeout_, is_silent ? least_ : reply_timeout_));
+                 request.blpop_timeout +
+                     std::max(reply_timeout_, is_overdue ? min_request_timeout_ : reply_timeout_));
   }
   /// Handles the timers of the oldest request, whose reply is missing. Sends any nudge or
   /// keep-alive that is due. Once the reply is overdue, marks the node as unresponsive in the
-  /// leases that wait for it. At late_at(true), fails all pending requests. Throws Failure if the
-  /// connection fails.
+  /// leases that wait for it. At oldest_request_deadline(true), fails all pending requests. Throws
+  /// Failure if the connection fails.
   void check_timeout(Time now) {
-    connection_->on_timer(wait_, now);
-    if (now < late_at(false)) return;
-    const bool was_silent = std::exchange(is_silent_, true);
-    has_timed_out_ = has_timed_out_ || now >= late_at(true);
-    if (now >= late_at(true))
-      return fail({errc::timed_out, "no answer within the timeout", Failure::Kind::transient});
+    connection_->on_timer(blpop_timers_, now);
+    if (now < oldest_request_deadline(false)) return;
+    const bool was_silent = std::exchange(is_reply_overdue_, true);
+    has_timed_out_ = has_timed_out_ || now >= oldest_request_deadline(true);
+    if (now >= oldest_request_deadline(true))
+      return fail_pending_requests(
+          {errc::timed_out, "no answer within the timeout", Failure::Kind::transient});
     if (was_silent) return;
-    for (const auto& each : asked_) {
-      if (each.is_wanted) each.lease->quorum.on_overdue(index_);
+    for (const auto& each : requests_) {
+      if (each.is_result_wanted) each.lease->quorum.on_overdue(node_index_);
     }
   }
   /// Fails all pending requests, and closes the connection.
-  void lose(const Failure& why) {
-    fail(why);
-    node.give_up(std::move(connection_), why);
-    is_silent_ = has_timed_out_ = false;
+  void fail_and_disconnect(const Failure& why) {
+    fail_pending_requests(why);
+    node.close_failed_connection(std::move(connection_), why);
+    is_reply_overdue_ = has_timed_out_ = false;
   }
   /// Fails all pending requests with `why`, and notifies their leases. Keeps the connection.
-  void fail(const Failure& why) {
-    auto failed = std::exchange(asked_, {});
-    drop(failed);
+  void fail_pending_requests(const Failure& why) {
+    auto failed = std::exchange(requests_, {});
+    abandon_requests(failed);
     failure = why;
-    ++failures_;
+    ++consecutive_failures_;
     const auto now = Time::clock::now();
     for (const auto& each : failed) {
-      if (each.is_wanted) each.lease->quorum.on_failure(index_, each.request, false, now);
+      if (each.is_result_wanted)
+        each.lease->quorum.on_failure(node_index_, each.request, false, now);
     }
   }
   /// Stops waiting for the requests in `all`. Hands their unsent releases to the I/O loop.
-  void drop(std::deque<PendingRequest>& all) noexcept {
+  void abandon_requests(std::deque<PendingRequest>& all) noexcept {
     for (auto& each : all) {
-      if (each.release) node.deliver(std::move(each.release));
+      if (each.release) node.send_release_later(std::move(each.release));
     }
-    unsent_ = 0;
-    wait_ = {never};
+    unsent_count_ = 0;
+    blpop_timers_ = {never};
   }
 
-  const std::size_t index_;
-  const milliseconds least_;
-  const std::function<void()> wake_;
+  const std::size_t node_index_;
+  const milliseconds min_request_timeout_;
+  const std::function<void()> wake_caller_;
   std::unique_ptr<Connection> connection_;
   // State for the time without a connection:
-  State state_ = State::backing_off;
+  State connect_state_ = State::backing_off;
   std::shared_ptr<ConnectNotifier> connect_notifier_;  // null unless a connection was requested
-  Time connect_at_ = Time::min();                      // when to try again to get a connection
+  Time next_connect_at_ = Time::min();                 // when to try again to get a connection
   /// The deadline for replacing a connection that has timed out. After it, the node counts as down.
   /// It is `never` if no connection is being replaced, and Time::min() once it has passed.
-  Time reconnect_by_ = never;
+  Time reconnect_deadline_ = never;
 
   /// The pending requests, oldest first.
-  std::deque<PendingRequest> asked_;
-  std::size_t unsent_ = 0;  // the number of unsent requests at the end of asked_
-  Commands commands_;       // the write buffer, kept for reuse
-  Replies replies_;         // the replies to the oldest request
-  bool is_silent_ = false;  // whether the reply to the oldest request is overdue
+  std::deque<PendingRequest> requests_;
+  std::size_t unsent_count_ = 0;   // the number of unsent requests at the end of requests_
+  Commands commands_;              // the write buffer, kept for reuse
+  Replies replies_;                // the replies to the oldest request
+  bool is_reply_overdue_ = false;  // whether the reply to the oldest request is overdue
   /// A request has timed out. Only the releases that undo it may still go out on this connection.
   bool has_timed_out_ = false;
   milliseconds reply_timeout_{};
-  ReplyWait wait_{never};  // the timers of a pending BLPOP: nudge and keep-alive
-  unsigned failures_ = 0;  // the number of consecutive failures
+  ReplyWait blpop_timers_{never};      // the timers of a pending BLPOP: nudge and keep-alive
+  unsigned consecutive_failures_ = 0;  // the number of consecutive failures
 };
 
 }  // namespace redis_lock::detail

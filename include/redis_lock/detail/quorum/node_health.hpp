@@ -38,7 +38,7 @@ class NodeHealth final : public ReplyObserver {
  public:
   /// The latest failure of a kind of request, and the time since which that kind has been failing.
   struct Record {
-    Time since;
+    Time failing_since;
     errc code;
     std::string text;
     Failure::Kind kind;
@@ -46,18 +46,19 @@ class NodeHealth final : public ReplyObserver {
 
   /// Records `failure` as the latest failure of this kind of request. If that kind was already
   /// failing, keeps the time since which it has been.
-  void failed(RequestKind request, const Failure& failure) noexcept {
-    failed(request, failure.code(), failure.what(),
-           failure.is_transient() ? Failure::Kind::transient : Failure::Kind::final);
+  void record_failure(RequestKind request, const Failure& failure) noexcept {
+    record_failure(request, failure.code(), failure.what(),
+                   failure.is_transient() ? Failure::Kind::transient : Failure::Kind::final);
   }
   /// Records the latest failure of this kind of request, from its parts, so that the caller need
   /// not construct a Failure. If that kind was already failing, keeps the time since which it has
   /// been.
-  void failed(RequestKind request, errc code, const char* text, Failure::Kind kind) noexcept {
+  void record_failure(RequestKind request, errc code, const char* text,
+                      Failure::Kind kind) noexcept {
     try {
       const std::lock_guard guard{mutex_};
       auto& record = failures_[index(request)];
-      record = Record{record ? record->since : Time::clock::now(), code, text, kind};
+      record = Record{record ? record->failing_since : Time::clock::now(), code, text, kind};
       has_failures_ = true;
     } catch (const std::exception&) {  // out of memory: the failure is not recorded
     }
@@ -66,7 +67,7 @@ class NodeHealth final : public ReplyObserver {
   /// Records that `request` has succeeded, and clears its failure. A release also clears the
   /// failure of an extension, which needs fewer permissions. A vote also clears all transient
   /// failures, because a server that votes has recovered.
-  void worked(RequestKind request) noexcept {
+  void record_success(RequestKind request) noexcept {
     if (!has_failures_) return;
     const std::lock_guard guard{mutex_};
     failures_[index(request)].reset();
@@ -81,18 +82,19 @@ class NodeHealth final : public ReplyObserver {
 
   [[nodiscard]] bool is_failing() const noexcept { return has_failures_; }
   /// Returns the node's first failure in the order of RequestKind, or nothing if the node works.
-  /// The text starts with the kind of request, and `since` is the earliest of all its failures.
+  /// The text starts with the kind of request, and `failing_since` is the earliest of all its
+  /// failures.
   [[nodiscard]] std::optional<Record> failure() const {
     const std::lock_guard guard{mutex_};
     std::optional<Record> found;
-    for (std::size_t i = 0; i < requests; ++i) {
+    for (std::size_t i = 0; i < request_kind_count; ++i) {
       const auto& failure = failures_[i];
       if (!failure) continue;
       if (!found) {
         found = failure;
-        found->text.insert(0, names[i]);
+        found->text.insert(0, message_prefixes[i]);
       }
-      found->since = std::min(found->since, failure->since);
+      found->failing_since = std::min(found->failing_since, failure->failing_since);
     }
     return found;
   }
@@ -108,33 +110,33 @@ class NodeHealth final : public ReplyObserver {
   /// is a RequestKind, also counts as failed if any of its replies is a refusal, and as working if
   /// none is.
   void on_reply(SentRequest& request, const Reply& reply, bool is_last) override {
-    worked(RequestKind::connect);
+    record_success(RequestKind::connect);
     if (!request.label && !request.release) return;
     const auto kind =
         request.label ? static_cast<RequestKind>(*request.label) : RequestKind::release;
     if (is_refusal(reply)) {
       request.was_refused = true;
-      failed(kind, failure_of(reply));
+      record_failure(kind, failure_of(reply));
     } else if (is_last && !request.was_refused) {
-      worked(kind);
+      record_success(kind);
     }
   }
 
   RoundTrips round_trips;
 
  private:
-  static constexpr std::size_t requests = 6;
-  static constexpr std::array<const char*, requests> names{
+  static constexpr std::size_t request_kind_count = 6;
+  static constexpr std::array<const char*, request_kind_count> message_prefixes{
       "connecting: ", "asking for a lock: ", "waiting: ", "asking for the holder: ",
       "extending: ",  "releasing: "};
 
-  /// Returns the position of this kind of request in `failures_` and in `names`.
+  /// Returns the position of this kind of request in `failures_` and in `message_prefixes`.
   [[nodiscard]] static constexpr std::size_t index(RequestKind request) noexcept {
     return static_cast<std::size_t>(request);
   }
 
   mutable std::mutex mutex_;  // guards `failures_`
-  std::array<std::optional<Record>, requests> failures_;
+  std::array<std::optional<Record>, request_kind_count> failures_;
   /// True if failures_ holds a record. Written with mutex_ held, and read without it, so that a
   /// healthy node's replies take no mutex.
   std::atomic<bool> has_failures_{false};

@@ -69,7 +69,7 @@ struct NodeRequest {
   /// The lease to request. For a release, it is the lease that was last requested for the id.
   milliseconds lease{};
   /// The timeout of the BLPOP of Kind::queue.
-  milliseconds wait{};
+  milliseconds blpop_timeout{};
   /// Whether a GET and a PTTL follow the SET, to identify the holder if the SET fails.
   bool asks_holder = true;
   bool wakes = true;  // false for a release that must not wake the next waiter

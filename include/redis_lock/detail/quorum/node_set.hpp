@@ -39,8 +39,9 @@ struct QuorumClientState final : ClientState::QuorumHook {
         client.quorum_hook([&client] { return std::make_unique<QuorumClientState>(client); }));
   }
 
-  /// Moves the node's unused connections into the Client's pool: see Node::share_connections().
-  void maintain() override { node.share_connections(); }
+  /// Moves the node's unused connections into the Client's pool: see
+  /// Node::move_unused_connections_to_pool().
+  void maintain() override { node.move_unused_connections_to_pool(); }
 
   /// A node may well be down while its QuorumLocks work. So it gets only a few round-trip times. If
   /// it is known to be failing, it gets only a moment, and no release is resent.
@@ -54,7 +55,7 @@ struct QuorumClientState final : ClientState::QuorumHook {
   Node node;
   std::mutex mutex;
   /// The NodeSets whose first node is this Client. Guarded by `mutex`.
-  std::vector<std::weak_ptr<NodeSet>> known;
+  std::vector<std::weak_ptr<NodeSet>> node_sets;
   /// The suspects of the locks whose first node is this Client, by the hash of the lock's key. They
   /// are kept here because a NodeSet ends with its last lock object. Guarded by `mutex`.
   std::map<std::size_t, std::vector<Suspect>> suspects;
@@ -71,22 +72,23 @@ class NodeSet : Pinned {
   /// endpoints. Does not connect. Use of() to share a set between locks.
   explicit NodeSet(Clients clients)
       : clients_(std::move(clients)),
-        timeout_(std::min(least(&Endpoint::connect_timeout), least(&Endpoint::command_timeout))),
-        retry_for_(least(&Endpoint::retry_for)) {}
+        shortest_endpoint_timeout_(std::min(shortest_among_endpoints(&Endpoint::connect_timeout),
+                                            shortest_among_endpoints(&Endpoint::command_timeout))),
+        retry_for_(shortest_among_endpoints(&Endpoint::retry_for)) {}
 
   /// Returns the NodeSet for `clients`, in this order, and creates it if none exists.
   [[nodiscard]] static std::shared_ptr<NodeSet> of(const Clients& clients) {
     auto& first = QuorumClientState::of(*clients.front());
     const std::lock_guard guard{first.mutex};
-    auto& known = first.known;
-    known.erase(
-        std::remove_if(known.begin(), known.end(), [](const auto& one) { return one.expired(); }),
-        known.end());
-    for (const auto& one : known) {
+    auto& node_sets = first.node_sets;
+    node_sets.erase(std::remove_if(node_sets.begin(), node_sets.end(),
+                                   [](const auto& one) { return one.expired(); }),
+                    node_sets.end());
+    for (const auto& one : node_sets) {
       if (auto nodes = one.lock(); nodes && nodes->clients_ == clients) return nodes;
     }
     auto nodes = std::make_shared<NodeSet>(clients);
-    known.push_back(nodes);
+    node_sets.push_back(nodes);
     return nodes;
   }
 
@@ -97,15 +99,15 @@ class NodeSet : Pinned {
   /// Returns a tenth of `expire`, or 20 ms if that is longer. The result is then capped at the
   /// shortest connect or command timeout of any node. A node gets at least this long to reply while
   /// the outcome still depends on its reply.
-  [[nodiscard]] milliseconds timeout(milliseconds expire) const {
-    return std::min(timeout_, std::max(expire / 10, milliseconds{20}));
+  [[nodiscard]] milliseconds min_request_timeout(milliseconds expire) const {
+    return std::min(shortest_endpoint_timeout_, std::max(expire / 10, milliseconds{20}));
   }
   /// Returns the nodes of the current process.
   [[nodiscard]] const std::vector<Node*>& all() const { return process_->all; }
 
   /// Schedules the background work that an operation leaves: sending pending releases, reading
   /// pending replies, and maintaining idle connections.
-  void end(QuorumChannels& channels) const noexcept {
+  void schedule_maintenance(QuorumChannels& channels) const noexcept {
     for (const auto& client : clients_) client->maintain_later();
     bool needs_maintenance = false;
     for (auto& channel : channels)
@@ -115,7 +117,7 @@ class NodeSet : Pinned {
     } catch (const std::exception&) {  // no thread: the connections' next user does the work
     }
     process_->maintenance->run_by(
-        after(Time::clock::now(), needs_maintenance ? until_maintained : default_idle_timeout));
+        after(Time::clock::now(), needs_maintenance ? maintenance_delay : default_idle_timeout));
   }
 
   /// Returns the address of each node and its current failure, if any, in the order of the Clients.
@@ -128,7 +130,7 @@ class NodeSet : Pinned {
       auto failure = QuorumClientState::of(*client).node.health().failure();
       if (!failure) continue;
       status.works = false;
-      status.failing_since = to_steady(failure->since);
+      status.failing_since = to_steady(failure->failing_since);
       status.error = make_error_code(failure->code);
       status.reason = std::move(failure->text);
     }
@@ -169,22 +171,23 @@ class NodeSet : Pinned {
     /// and registers them with the I/O loop of the first Client. Does not start the loop.
     explicit ProcessState(const NodeSet& its_nodes)
         : nodes(its_nodes), keeper(new_shared<QuorumKeeper>(loop, [this](QuorumChannels& channels) {
-            nodes.end(channels);
+            nodes.schedule_maintenance(channels);
           })) {
       const auto renew = [this](Leases batch, Time limit) {
         return std::make_shared<QuorumRenewal>(std::move(batch), limit, *loop, *keeper);
       };
       // Each step of opening a connection has its own timeout, so that a distant node is not
       // mistaken for an unresponsive one. The limit of a renewal allows for all the steps.
-      renewer = new_shared<Renewer>(
-          loop,
-          nodes.least(&Endpoint::connect_timeout) + 3 * nodes.least(&Endpoint::command_timeout),
-          Renewer::Work{renew, nullptr});
+      renewer =
+          new_shared<Renewer>(loop,
+                              nodes.shortest_among_endpoints(&Endpoint::connect_timeout) +
+                                  3 * nodes.shortest_among_endpoints(&Endpoint::command_timeout),
+                              Renewer::Work{renew, nullptr});
       for (const auto& client : nodes.clients_) all.push_back(&QuorumClientState::of(*client).node);
       loop->add(renewer);
       loop->add(maintenance);
       loop->add(keeper);
-      keeper->start(all, nodes.timeout(longest));
+      keeper->create_channels(all, nodes.min_request_timeout(longest));
     }
 
     /// Stops the three jobs, and sends the remaining releases without waiting for their replies.
@@ -208,11 +211,11 @@ class NodeSet : Pinned {
 
   /// How long pending replies and untaken connections are left for the next caller, before the I/O
   /// loop deals with them.
-  static constexpr milliseconds until_maintained{100};
+  static constexpr milliseconds maintenance_delay{100};
   static constexpr std::size_t max_locks_with_suspects = 1024;
 
   /// Returns the smallest value of the member `time` among the endpoints of all nodes.
-  [[nodiscard]] milliseconds least(milliseconds Endpoint::*time) const {
+  [[nodiscard]] milliseconds shortest_among_endpoints(milliseconds Endpoint::*time) const {
     auto least = milliseconds::max();
     for (const auto& client : clients_) least = std::min(least, client->endpoint().*time);
     return least;
@@ -223,14 +226,14 @@ class NodeSet : Pinned {
     auto next = never;
     for (const auto& client : clients_) {
       next = std::min(next, client->maintain());
-      if (QuorumClientState::of(*client).node.has_spare())
-        next = std::min(next, after(Time::clock::now(), until_maintained));
+      if (QuorumClientState::of(*client).node.has_untaken_connection())
+        next = std::min(next, after(Time::clock::now(), maintenance_delay));
     }
     return next;
   }
 
   const Clients clients_;
-  const milliseconds timeout_, retry_for_;
+  const milliseconds shortest_endpoint_timeout_, retry_for_;
   mutable ProcessLocal<ProcessState> process_{
       [this] { return std::make_unique<ProcessState>(*this); }};
 };

@@ -21,14 +21,16 @@ namespace redis_lock::detail {
 /// QuorumKeeper. Not thread-safe. Only wait_until() blocks.
 class QuorumChannels : Pinned {
  public:
-  /// Creates a channel to each of `nodes`, without connections. `least` is the minimum time that a
-  /// node gets to reply before a request fails. `wake` is called when an attempt to connect has
-  /// finished, to schedule a caller on the I/O loop. A blocking caller passes null.
-  QuorumChannels(const std::vector<Node*>& nodes, milliseconds least,
+  /// Creates a channel to each of `nodes`, without connections. `min_request_timeout` is the
+  /// minimum time that a node gets to reply before a request fails. `wake` is called when an
+  /// attempt to connect has finished, to schedule a caller on the I/O loop. A blocking caller
+  /// passes null.
+  QuorumChannels(const std::vector<Node*>& nodes, milliseconds min_request_timeout,
                  const std::function<void()>& wake = nullptr)
-      : size_(nodes.size()) {
-    channels_.reserve(size_ + 1);
-    for (auto* const node : nodes) channels_.emplace_back(*node, channels_.size(), least, wake);
+      : node_count_(nodes.size()) {
+    channels_.reserve(node_count_ + 1);
+    for (auto* const node : nodes)
+      channels_.emplace_back(*node, channels_.size(), min_request_timeout, wake);
   }
 
   /// Returns an iterator to the channel of the first node. The channels are in the order of the
@@ -39,19 +41,19 @@ class QuorumChannels : Pinned {
 
   /// Advances the state of `lease`, and queues the requests that are due, obtaining connections as
   /// needed. Returns the time at which to call again if no reply arrives.
-  [[nodiscard]] Time serve(const QuorumLeasePtr& lease, Time now) {
+  [[nodiscard]] Time queue_due_requests(const QuorumLeasePtr& lease, Time now) {
     auto& quorum = lease->quorum;
     auto due = never;
     for (bool has_changed = true; std::exchange(has_changed, false);) {
       quorum.advance(now);
       due = quorum.next_advance_at();
-      for (std::size_t i = 0; i < size_; ++i) {
+      for (std::size_t i = 0; i < node_count_; ++i) {
         const auto& node = quorum.nodes()[i];
         auto next = quorum.next_request_at(i);
         auto* channel = &channels_[i];
         for (; next <= now; next = quorum.next_request_at(i)) {
           const bool is_blocked = node.is_blpop_pending() && node.ids_to_release.empty();
-          channel = is_blocked ? &channel_beside_wait(i) : &channels_[i];
+          channel = is_blocked ? &second_channel_to(i) : &channels_[i];
           if (node.ids_to_release.empty()) {
             const auto link = channel->connect(now);
             has_changed = has_changed || link != node.reachability;
@@ -61,10 +63,10 @@ class QuorumChannels : Pinned {
                 is_new ? channel->node.health().round_trips.shortest() : node.min_round_trip);
             if (link != NodeView::Reachability::open) break;
           }
-          channel->ask(lease, now);
+          channel->queue_next_request(lease, now);
           has_changed = has_changed || node.is_overdue;
         }
-        due = std::min(due, std::max(next, channel->connects_at()));
+        due = std::min(due, std::max(next, channel->next_connect_at()));
       }
     }
     return due;
@@ -72,31 +74,32 @@ class QuorumChannels : Pinned {
   /// Advances the release of `lease`. Returns the time at which to call again if no reply arrives.
   /// Returns nothing once the release has finished: it is known whether the lock was held to the
   /// end, and nearby nodes have had time to reply. Throws Failure if no majority replies.
-  [[nodiscard]] std::optional<Time> release(const QuorumLeasePtr& lease, Time now) try {
-    const auto due = serve(lease, now);
+  [[nodiscard]] std::optional<Time> advance_release(const QuorumLeasePtr& lease, Time now) try {
+    const auto due = queue_due_requests(lease, now);
     const auto& quorum = lease->quorum;
     if (!lease->is_lost() && !quorum.majority_result()) {
-      if (quorum.needs_failed_nodes()) throw_unless_better(lease.get(), lease->release_by);
+      if (quorum.needs_failed_nodes())
+        throw_unless_worth_retrying(lease.get(), lease->release_reply_deadline);
       return due;
     }
     const auto until = std::max(lease->is_lost() ? Time::min() : quorum.awaits_first_key_until(),
                                 awaits_connections_until(*lease, now));
     if (now < until) return std::min(due, until);
-    abandon(lease);
+    queue_releases(lease);
     return std::nullopt;
   } catch (...) {
-    abandon(lease);
+    queue_releases(lease);
     throw;
   }
   /// Queues the releases of the abandoned ids of `lease`, without waiting for replies. If `is_over`
   /// is true, the lock has been released or given up, and the releases of its current ids are
   /// queued too.
-  void abandon(const QuorumLeasePtr& lease, bool is_over = true) {
+  void queue_releases(const QuorumLeasePtr& lease, bool is_over = true) {
     const auto& quorum = lease->quorum;
-    for (std::size_t i = 0; i < size_; ++i) {
+    for (std::size_t i = 0; i < node_count_; ++i) {
       while (is_over ? quorum.next_request_at(i) != never
                      : !quorum.nodes()[i].ids_to_release.empty())
-        channels_[i].ask(lease, Time::clock::now());
+        channels_[i].queue_next_request(lease, Time::clock::now());
     }
   }
 
@@ -133,7 +136,7 @@ class QuorumChannels : Pinned {
     auto found = all.begin();
     for (auto& channel : channels_) {
       const auto one = channel.polled();
-      channel.is_ready = one && !is_missing(*one) && (found++)->revents != 0;
+      channel.is_socket_ready = one && !is_missing(*one) && (found++)->revents != 0;
     }
   }
 
@@ -143,37 +146,37 @@ class QuorumChannels : Pinned {
                        [](const NodeChannel& channel) { return channel.needs_maintenance; });
   }
   /// Returns to the pool every connection on which no reply is awaited.
-  void return_idle() noexcept {
+  void return_idle_connections() noexcept {
     for (auto& channel : channels_) {
       if (channel.is_idle()) channel.return_connection();
     }
   }
   /// Returns all connections to their pools, and clears the recorded failures.
-  void return_all() noexcept {
+  void return_all_connections() noexcept {
     for (auto& channel : channels_) channel.reset();
   }
 
   /// Returns the number and address of node `i`, for error messages.
-  [[nodiscard]] std::string name_of(std::size_t i) const {
+  [[nodiscard]] std::string describe_node(std::size_t i) const {
     const auto& endpoint = channels_[i].node.endpoint();
     return "node " + std::to_string(i + 1) + " (" + text_of(endpoint) + ')' + origin_of(endpoint);
   }
   /// Returns the Failure that explains why there is no majority. It lists the nodes that did not
   /// reply, with their errors. If `lease` is not null, it also lists what the other nodes replied
   /// about the lock.
-  [[nodiscard]] Failure no_majority(const QuorumLease* lease) const {
+  [[nodiscard]] Failure no_majority_failure(const QuorumLease* lease) const {
     std::size_t failed = 0, final = 0;
     std::optional<Failure> first;
     std::string text, others;
-    for (std::size_t i = 0; i < size_; ++i) {
+    for (std::size_t i = 0; i < node_count_; ++i) {
       const auto& channel = channels_[i];
-      const auto name = name_of(i);
+      const auto name = describe_node(i);
       const auto description = lease ? lease->quorum.describe_result(i) : std::string_view{};
       if (has_replied(i, lease)) {
         if (!description.empty()) others.append("; ").append(name).append(" ").append(description);
         continue;
       }
-      const auto failure = failure_at(i);
+      const auto failure = failure_of_node(i);
       ++failed;
       if (!failure.is_transient()) ++final;
       const bool is_first = !first || (first->is_transient() && !failure.is_transient());
@@ -181,37 +184,38 @@ class QuorumChannels : Pinned {
       text.append(text.empty() ? "" : "; ").append(name).append(": ").append(failure.what());
     }
     const auto code = first ? first->code() : errc::connection_failed;
-    const auto what = failed > 0 ? std::to_string(failed) + " of " + std::to_string(size_) +
+    const auto what = failed > 0 ? std::to_string(failed) + " of " + std::to_string(node_count_) +
                                        " nodes did not answer: " + text + others
                                  : "there is no majority" + others;
-    return {code, what, final > size_ / 2 ? Failure::Kind::final : Failure::Kind::transient};
+    return {code, what, final > node_count_ / 2 ? Failure::Kind::final : Failure::Kind::transient};
   }
-  /// Returns normally if the operation is worth a retry. Throws the Failure from no_majority() if
-  /// `end` has passed, or if more than a minority of the nodes is not worth another attempt. Each
-  /// node is judged by its own failure, as a single server would be.
-  void throw_unless_better(const QuorumLease* lease, Time end) const {
+  /// Returns normally if the operation is worth a retry. Throws the Failure from
+  /// no_majority_failure() if `end` has passed, or if more than a minority of the nodes is not
+  /// worth another attempt. Each node is judged by its own failure, as a single server would be.
+  void throw_unless_worth_retrying(const QuorumLease* lease, Time end) const {
     std::size_t hopeless = 0;
-    for (std::size_t i = 0; i < size_; ++i) {
+    for (std::size_t i = 0; i < node_count_; ++i) {
       if (has_replied(i, lease)) continue;
-      const auto failure = failure_at(i);
+      const auto failure = failure_of_node(i);
       const bool is_silent = failure.code() == errc::timed_out &&
                              !retries_silence(channels_[i].node.endpoint().retry_for);
       if (is_silent || !failure.is_transient()) ++hopeless;
     }
-    if (hopeless > size_ / 2 || Time::clock::now() >= end) throw no_majority(lease);
+    if (hopeless > node_count_ / 2 || Time::clock::now() >= end) throw no_majority_failure(lease);
   }
 
  private:
   /// Returns a second channel to node `i`, for the reads of a waiter whose first channel is blocked
   /// in BLPOP. Only one such channel exists at a time: a call for another node replaces it.
-  [[nodiscard]] NodeChannel& channel_beside_wait(std::size_t i) {
-    if (channels_.size() > size_ && &channels_.back().node != &channels_[i].node) {
+  [[nodiscard]] NodeChannel& second_channel_to(std::size_t i) {
+    if (channels_.size() > node_count_ && &channels_.back().node != &channels_[i].node) {
       channels_.back().return_connection();
       channels_[i].needs_maintenance =
           channels_[i].needs_maintenance || channels_.back().needs_maintenance;
       channels_.pop_back();
     }
-    if (channels_.size() == size_) channels_.push_back(channels_[i].sibling());
+    if (channels_.size() == node_count_)
+      channels_.push_back(channels_[i].make_channel_to_same_node());
     return channels_.back();
   }
   /// Returns the time until which a release waits for connections to nodes that have the key and
@@ -219,24 +223,24 @@ class QuorumChannels : Pinned {
   /// the key.
   [[nodiscard]] Time awaits_connections_until(const QuorumLease& lease, Time now) const {
     auto until = Time::min();
-    for (std::size_t i = 0; i < size_; ++i) {
+    for (std::size_t i = 0; i < node_count_; ++i) {
       if (lease.quorum.nodes()[i].reachability != NodeView::Reachability::connecting ||
           lease.quorum.next_request_at(i) == never)
         continue;
-      const auto end = lease.released_at + channels_[i].time_to_connect();
-      if (now >= end) channels_[i].give_up_waiting();
+      const auto end = lease.release_began_at + channels_[i].max_healthy_connect_time();
+      if (now >= end) channels_[i].mark_slow_if_connecting();
       until = std::max(until, end);
     }
     return until;
   }
   /// Returns whether node `i` has a result for its latest request about `lease`. If `lease` is
-  /// null, returns whether the node has replied to the `question` of NodeChannel::ask().
+  /// null, returns whether the node has replied to the `query` of NodeChannel::queue_query().
   [[nodiscard]] bool has_replied(std::size_t i, const QuorumLease* lease) const {
-    return lease ? !lease->quorum.describe_result(i).empty() : channels_[i].reply.has_value();
+    return lease ? !lease->quorum.describe_result(i).empty() : channels_[i].query_reply.has_value();
   }
   /// Returns why node `i` has not replied: the failure that its channel has recorded, or else the
   /// node's NodeHealth::connect_failure().
-  [[nodiscard]] Failure failure_at(std::size_t i) const {
+  [[nodiscard]] Failure failure_of_node(std::size_t i) const {
     return channels_[i].failure ? *channels_[i].failure
                                 : channels_[i].node.health().connect_failure();
   }
@@ -244,7 +248,7 @@ class QuorumChannels : Pinned {
   /// How often wait_until() returns if the system has no descriptor through which to wake it.
   static constexpr milliseconds poll_interval{20};
 
-  const std::size_t size_;  // the number of nodes
+  const std::size_t node_count_;  // the number of nodes
   /// One channel for each node, possibly followed by the second channel of a queued waiter.
   std::vector<NodeChannel> channels_;
   std::vector<pollfd> polled_;

@@ -47,7 +47,8 @@ class Rivals {
 
   /// Returns the index of the arbiter, or no_node if there is none.
   [[nodiscard]] std::size_t arbiter() const noexcept {
-    return first([this](std::size_t i) { return nodes_[i].is_holder_known() && can_queue_at(i); });
+    return first_node_where(
+        [this](std::size_t i) { return nodes_[i].is_holder_known() && can_queue_at(i); });
   }
   /// Returns whether a rival has the key on node `i`. Returns false if `i` is no_node.
   [[nodiscard]] bool has_key(std::size_t i) const noexcept {
@@ -68,20 +69,22 @@ class Rivals {
     const auto has_majority = [this](std::size_t i) {
       return count_keys_of_rival_at(i) >= majority_of(nodes_.size());
     };
-    return first(has_majority) != no_node || count_keys_of_rival_at(arbiter()) == taken;
+    return first_node_where(has_majority) != no_node || count_keys_of_rival_at(arbiter()) == taken;
   }
 
   /// Returns the index of the first node that permits BLPOP and on which a rival has the key, or
   /// no_node if there is none. Chooses a node with a leftover only if no other node qualifies.
   [[nodiscard]] std::size_t first_node_with_key() const noexcept {
-    const auto node = first([this](std::size_t i) { return has_key(i) && can_queue_at(i); });
+    const auto node =
+        first_node_where([this](std::size_t i) { return has_key(i) && can_queue_at(i); });
     if (node != no_node) return node;
-    return first([this](std::size_t i) { return has_key(i) && !nodes_[i].refuses_blpop; });
+    return first_node_where(
+        [this](std::size_t i) { return has_key(i) && !nodes_[i].refuses_blpop; });
   }
   /// Returns the node at which a release will wake a waiter, or no_node if there is none. A waiter
   /// does not queue at a node that the holder lacks, so that the holder can join that node.
   [[nodiscard]] std::size_t queue_node() const {
-    const auto node = holder_node();
+    const auto node = likely_holder_node();
     return node != no_node ? node : first_node_with_key();
   }
 
@@ -93,7 +96,7 @@ class Rivals {
       const auto left = time_until(nodes_[i].other_id_expires_at, now);
       return has_key(i) && left <= timing::claim && left > timing::claim - timing::longest_hand_off;
     };
-    return first(is_fresh_claim) != no_node;
+    return first_node_where(is_fresh_claim) != no_node;
   }
 
   /// Returns whether update_suspects() has recorded the id that is now on node `i` as a suspect.
@@ -137,7 +140,7 @@ class Rivals {
  private:
   /// Returns the lowest node index for which `is(index)` is true, or no_node if there is none.
   template <class Is>
-  [[nodiscard]] std::size_t first(const Is& is) const {
+  [[nodiscard]] std::size_t first_node_where(const Is& is) const {
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
       if (is(i)) return i;
     }
@@ -170,7 +173,7 @@ class Rivals {
   }
   /// Returns the first node of the rival that most likely holds the lock, or no_node if no rival
   /// can have a majority.
-  [[nodiscard]] std::size_t holder_node() const {
+  [[nodiscard]] std::size_t likely_holder_node() const {
     auto best = no_node;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
       if (can_queue_at(i) && may_have_majority(i) &&
