@@ -53,7 +53,7 @@ class WaitReceiver;
 /// **Program exit.** exit() releases a static lock object, unless another running thread has
 /// acquired it. In that case the lock stays held until that thread unlocks it, or until the process
 /// has ended and the lease has expired. The object's memory stays valid for other threads, but they
-/// cannot acquire it again. docs/safety.md has the details and the limits.
+/// cannot acquire it again. docs/exit-and-fork.md has the details and the limits.
 ///
 /// **fork().** In the child the object starts free. Nothing that the child does with it affects
 /// what the parent holds.
@@ -65,12 +65,13 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// Deleted: a lock is neither copied nor moved.
   BasicLock& operator=(const BasicLock&) = delete;
 
-  /// Blocks until the lock is acquired. On return, the lease has its full length.
+  /// Blocks until the lock is acquired. On return, the lease normally has its full length:
+  /// docs/safety.md has the two exceptions.
   ///
   /// A waiter blocks in BLPOP, while its Client probes the lock at least every 3 s on a second
-  /// connection. Unless something fails, waiters get the lock in the order in which they reached
-  /// Redis. For a QuorumLock, that is the order at the first node that replies. docs/safety.md
-  /// lists the exceptions.
+  /// connection. Waiters normally get the lock in the order in which they reached Redis. For a
+  /// QuorumLock, that is the order at the first node that replies. docs/delays.md lists the
+  /// exceptions.
   ///
   /// Throws Error, with errc::no_thread if the background thread cannot be started. Throws
   /// std::system_error with resource_deadlock_would_occur if this thread already holds the lock.
@@ -99,8 +100,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// checked again at least every second.
   ///
   /// Never returns false before the deadline. It may return a few milliseconds and round trips
-  /// late, or a fraction of a second late before Redis 6.0. If Redis grants the lock after the
-  /// deadline, the lock is released.
+  /// late. If Redis grants the lock after the deadline, the lock is released.
   ///
   /// Throws Error. If Redis is unreachable, it throws not much later than the deadline.
   template <class Clock, class Duration>
