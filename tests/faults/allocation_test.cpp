@@ -421,7 +421,7 @@ TEST(RenewalWithoutMemory, LeavesNoLeaseInFlight) {
     const ShortageElsewhere shortage;
     others_fail = false;
     renewals.renewer->start();
-    renewals.renewer->watch(lease);
+    renewals.renewer->track_lease(lease);
     std::this_thread::sleep_for(left + 100ms);
     EXPECT_TRUE(others_fail);
   }

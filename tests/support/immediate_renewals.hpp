@@ -24,7 +24,7 @@ using redis_lock::detail::Time;
 class ImmediateRenewals : redis_lock::detail::Pinned {
  public:
   /// Sets latest_renewal of the leases.
-  using Extend = std::function<void(const Leases& batch, Time limit)>;
+  using Extend = std::function<void(const Leases& batch, Time deadline)>;
 
   explicit ImmediateRenewals(Extend extend)
       : renewer(std::make_shared<Renewer>(
@@ -52,14 +52,14 @@ class ImmediateRenewals : redis_lock::detail::Pinned {
         : RenewalJob(std::move(batch), until), extend_(extend) {}
     void advance() noexcept override {
       try {
-        extend_(leases, limit);
+        extend_(leases, deadline);
       } catch (const std::exception&) {  // no memory: treated like a missing answer
       }
-      end();
+      report_outcomes();
     }
 
    private:
-    void give_up() noexcept override {}
+    void cancel() noexcept override {}
     const Extend& extend_;
   };
 };

@@ -171,7 +171,7 @@ TEST_F(CallbackOrder, AnAcquisitionFollowsTheEndOfThePreviousOne) {
   dispatcher->notify({Kind::released, {}, "b"});
   EXPECT_THAT(reported.values(), ElementsAre("a acquired"));
   dispatcher->notify_async(report(Kind::released, "a"));
-  dispatcher->await();
+  dispatcher->await_delivery();
   EXPECT_THAT(reported.values(),
               ElementsAre("a acquired", "a released", "b acquired", "b released"));
 }
@@ -184,7 +184,7 @@ TEST_F(CallbackOrder, NoThreadWaitsForTheCallbackOfAnother) {
   dispatcher->notify({Kind::acquired, {}, "b"});
   EXPECT_THAT(reported.values(), ElementsAre("a acquired"));
   promise.set_value();
-  dispatcher->await();
+  dispatcher->await_delivery();
   EXPECT_THAT(reported.values(),
               ElementsAre("a acquired", "a renewed", "a released", "b acquired"));
 }
@@ -195,7 +195,7 @@ TEST_F(CallbackOrder, TimesAreNeverNegative) {
   auto end = report(Kind::released, "a");
   end.event.duration = -4ms;
   dispatcher->notify_async(std::move(end));
-  dispatcher->await();
+  dispatcher->await_delivery();
   EXPECT_THAT(durations.values(), ElementsAre(0ns, 0ns));
 }
 
@@ -205,7 +205,7 @@ TEST_F(CallbackOrder, RenewalsAreDroppedIfTooManyAreQueued) {
   for (int i = 0; i < 200; ++i) dispatcher->notify_async(report(Kind::renewed, "a"));
   dispatcher->notify({Kind::released, {}, "a"});
   promise.set_value();
-  dispatcher->await();
+  dispatcher->await_delivery();
   EXPECT_GE(reported.size(), 2U + 64U);
   EXPECT_LE(reported.size(), 2U + 65U);
   EXPECT_EQ(reported.values().back(), "a released");

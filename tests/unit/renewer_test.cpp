@@ -61,7 +61,7 @@ TEST(RenewalThread, MayDestroyTheLastClientWithALease) {
   lease->stop_renewing_at = Time::min();
   options = {};
   renewer->start();
-  renewer->watch(lease);
+  renewer->track_lease(lease);
   lease.reset();  // the thread has the last one
   EXPECT_EQ(stopped.wait_for(10s), std::future_status::ready) << "the thread waits for itself";
 }
@@ -73,8 +73,8 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
   earlier->expires_at = earlier->expires_at.load() - 1ms;
   renewals.renewer->renew_now();
   const auto later = begin_lease(1h);
-  renewals.renewer->watch(later);
-  renewals.renewer->watch(earlier);
+  renewals.renewer->track_lease(later);
+  renewals.renewer->track_lease(earlier);
   renewals.renewer->start();
   EXPECT_TRUE(eventually([&] { return earlier->is_lost(); }));
   renewals.stop();
@@ -85,7 +85,7 @@ TEST(UnansweredRenewal, MayHaveShortenedALongExtension) {
   const ImmediateRenewals renewals{[](const auto&, Time) {}};
   const auto lease = begin_lease(10min);
   lease->expires_at = Time::clock::now() + 24h;
-  renewals.renewer->watch(lease);
+  renewals.renewer->track_lease(lease);
   renewals.renewer->renew_now();
   renewals.renewer->start();
   EXPECT_TRUE(eventually([&] { return lease->expires_at.load() <= Time::clock::now() + 10min; }));
@@ -112,17 +112,17 @@ TEST(LossReason, KeepsTheFirstReportedValue) {
 ///
 /// The first renewal is due at once, and the loss is due a second later. That leaves time for
 /// several renewals even if the loop stalls. A renewal times out after 1 s, so for every retry,
-/// `limit` is the time of the loss and not that timeout.
+/// `deadline` is the time of the loss and not that timeout.
 std::shared_ptr<Lease> renew_until_lost(const std::function<void(Lease&, Time)>& extend) {
   std::promise<void> lost;
   redis_lock::Options options;
   options.on_lost = [&](std::error_code) { lost.set_value(); };
   const ImmediateRenewals renewals{
-      [&](const auto& batch, Time limit) { extend(*batch.front(), limit); }};
+      [&](const auto& batch, Time deadline) { extend(*batch.front(), deadline); }};
   renewals.renewer->start();
   auto lease = begin_lease(1100ms, options);
   lease->extra_renewal_at = Time::clock::now();
-  renewals.renewer->watch(lease);
+  renewals.renewer->track_lease(lease);
   EXPECT_EQ(lost.get_future().wait_for(10s), std::future_status::ready);
   renewals.stop();
   return lease;
@@ -133,9 +133,9 @@ TEST(FailedRenewal, ThatWasCutOffKeepsTheEarlierReason) {
   const Failure refusal{errc::server_error, "WRONGTYPE"};
   const Failure unconnected{errc::connection_failed, "Connection timed out"};
   int failures = 0;
-  const auto lease = renew_until_lost([&](Lease& renewed, Time limit) {
+  const auto lease = renew_until_lost([&](Lease& renewed, Time deadline) {
     ++failures;
-    while (failures > 2 && Time::clock::now() < limit) std::this_thread::sleep_for(1ms);
+    while (failures > 2 && Time::clock::now() < deadline) std::this_thread::sleep_for(1ms);
     renewed.latest_renewal = {{}, false, failures == 2 ? refusal : unconnected};
   });
   EXPECT_GE(failures, 3);
@@ -145,7 +145,7 @@ TEST(FailedRenewal, ThatWasCutOffKeepsTheEarlierReason) {
 
 TEST(LateRenewal, IsALoss) {
   int count = 0;
-  (void)renew_until_lost([&](Lease& renewed, Time /*limit*/) {
+  (void)renew_until_lost([&](Lease& renewed, Time /*deadline*/) {
     ++count;
     while (Time::clock::now() < renewed.expires_at.load()) std::this_thread::sleep_for(1ms);
     renewed.latest_renewal.result = ScriptResult::ok;
@@ -160,11 +160,11 @@ class Renewing final : public RenewalJob {
   void advance() noexcept override {
     if (leases.front()->slot == 1) return;
     for (const auto& lease : leases) lease->latest_renewal.result = ScriptResult::ok;
-    end();
+    report_outcomes();
   }
 
  private:
-  void give_up() noexcept override {}
+  void cancel() noexcept override {}
 };
 
 TEST(Renewal, IsNotHeldUpByAnotherServer) {
@@ -183,7 +183,7 @@ TEST(Renewal, IsNotHeldUpByAnotherServer) {
   silent->slot = 1;
   for (const auto& lease : {silent, other}) {
     lease->expires_at = Time::clock::now() + 5s;  // so both are overdue
-    renewer->watch(lease);
+    renewer->track_lease(lease);
   }
   const Time before = other->expires_at;
   EXPECT_TRUE(eventually([&] { return other->expires_at.load() > before; }));

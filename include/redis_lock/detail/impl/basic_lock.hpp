@@ -54,7 +54,7 @@ template <class State>
   if (!lease) return {};
   if (auto* const renewer = state.process().renewer) {  // the renewer detects the expiry
     with_error_context("lost_token", state.name(), [&] { renewer->start(); });
-    renewer->watch(lease);
+    renewer->track_lease(lease);
   }
   const auto source = lease->template stop_source<std::stop_source>();
   if (lease->loss_reason() != LossReason::none)

@@ -114,7 +114,7 @@ REDIS_LOCK_DEFINITION std::size_t reset_all(Client client, const std::string& ke
     std::vector<detail::Keys> all;
     for (const auto& whole_key : found) {
       const auto key = detail::without_namespace(state.endpoint(), whole_key);
-      const auto shared = detail::shared_key(key);
+      const auto shared = detail::find_shared_key_prefix(key);
       auto keys = shared ? detail::keys_of(key.substr(shared->prefix.size()), {}, shared->kind)
                          : detail::Keys{key, signal_prefix + key.substr(key_prefix.size())};
       keys = detail::in_namespace(state.endpoint(), std::move(keys));
@@ -135,7 +135,7 @@ REDIS_LOCK_DEFINITION std::size_t reset_all(Client client, const std::string& ke
     }
   };
   const detail::LockKeys locks{key_prefix, signal_prefix, fence_prefix, state.is_cluster()};
-  detail::walk_locks(state, "reset_all", locks, reset);
+  detail::scan_lock_keys(state, "reset_all", locks, reset);
   return held;
 }
 

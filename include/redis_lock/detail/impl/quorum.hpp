@@ -63,7 +63,7 @@ REDIS_LOCK_DEFINITION std::vector<std::shared_ptr<detail::ClientState>> QuorumLo
 }
 
 REDIS_LOCK_DEFINITION std::vector<NodeStatus> QuorumLock::nodes() const {
-  return state().backend().nodes();
+  return state().backend().node_statuses();
 }
 
 }  // namespace redis_lock

@@ -270,7 +270,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   /// Waits until all queued events that can be delivered have been delivered. If called from a
   /// callback of this lock object, does not wait for the queue.
-  void await() {
+  void await_delivery() {
     await_stop_callbacks();
     std::unique_lock guard{mutex_};
     delivery_ended_.wait(guard, [this] {

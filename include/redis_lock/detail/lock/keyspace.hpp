@@ -36,7 +36,7 @@ inline constexpr std::array shared_key_prefixes{
     SharedKeyPrefix{shared_prefix::permits, Keys::Kind::permit}};
 /// Returns the prefix and the kind of lock if `key` is a lock key of a SharedLock or a Semaphore,
 /// as listed in shared_key_prefixes. Returns nothing for any other key.
-[[nodiscard]] inline std::optional<SharedKeyPrefix> shared_key(std::string_view key) {
+[[nodiscard]] inline std::optional<SharedKeyPrefix> find_shared_key_prefix(std::string_view key) {
   for (const auto& each : shared_key_prefixes) {
     if (begins_with(key, each.prefix)) return each;
   }
@@ -87,7 +87,7 @@ class LockKeys {
   /// has a hash tag (routable_keys()).
   [[nodiscard]] bool may_be_lock(const std::string& key) const {
     if (is_cluster_ && !hash_tag(key)) return false;
-    if (includes_shared_locks_ && shared_key(key)) return true;
+    if (includes_shared_locks_ && find_shared_key_prefix(key)) return true;
     return std::none_of(non_lock_prefixes_.begin(), non_lock_prefixes_.end(),
                         [&](const std::string& other) {
                           return other.size() > prefix_.size() && begins_with(key, other);
@@ -167,8 +167,8 @@ template <class Link>
 /// once if a slot is migrating: the second scan finds a key that moved during the first, and the
 /// first found any key that moves later. So `visit` may see a key more than once.
 template <class Visit>
-void walk_locks(ClientState& client, const char* operation, const LockKeys& locks,
-                const Visit& visit) {
+void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& locks,
+                    const Visit& visit) {
   constexpr int most_walks = 5;
   const auto perform = [&](Slot slot, const auto& work) {
     return client.run_operation(operation, locks.prefix(), client.limits(slot), work);

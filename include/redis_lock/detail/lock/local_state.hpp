@@ -225,7 +225,7 @@ struct LocalState {
     const auto now = Time::clock::now();
     if (options.auto_renewal) lease->stop_renewing_at = after(now, options.max_hold);
     try {
-      if (renewer_if_needed) renewer_if_needed->watch(lease);
+      if (renewer_if_needed) renewer_if_needed->track_lease(lease);
     } catch (const std::exception&) {  // out of memory
       backend.abandon(*lease, memory);
       throw;

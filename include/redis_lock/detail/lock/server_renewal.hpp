@@ -41,13 +41,13 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
       auto& renewal = lease->latest_renewal;
       if (!renewal.result && renewal.may_run_later) renewal.failure = operation_.failure();
     }
-    end();
+    report_outcomes();
   }
 
  private:
   /// Aborts the renewal without an outcome. Closes its connection if replies are pending, and
   /// otherwise returns it to the pool.
-  void give_up() noexcept override { operation_.give_up(); }
+  void cancel() noexcept override { operation_.give_up(); }
 
   /// Stores each reply as the `latest_renewal` of its lease, and returns the step `done`. If any
   /// reply is a transient error, throws its Failure instead, so that those leases can be retried.

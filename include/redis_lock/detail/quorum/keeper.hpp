@@ -111,15 +111,15 @@ class QuorumKeeper final : public Loop::Job {
       activate_lease(lease);
     }
   }
-  /// Returns false, and stores nothing, if a result of the renewal may still arrive and `limit` has
-  /// not passed. Otherwise stores the result in each of `leases`, and returns true.
-  [[nodiscard]] bool try_collect_renewal_results(const Leases& leases, Time limit) {
+  /// Returns false, and stores nothing, if a result of the renewal may still arrive and `deadline`
+  /// has not passed. Otherwise stores the result in each of `leases`, and returns true.
+  [[nodiscard]] bool try_collect_renewal_results(const Leases& leases, Time deadline) {
     const std::lock_guard guard{mutex_};
     const auto may_be_known = [](const auto& each) {
       const auto& quorum = static_cast<const QuorumLease&>(*each).quorum;
       return !extension_result(quorum) && !quorum.needs_failed_nodes();
     };
-    if (Time::clock::now() < limit && std::any_of(leases.begin(), leases.end(), may_be_known))
+    if (Time::clock::now() < deadline && std::any_of(leases.begin(), leases.end(), may_be_known))
       return false;
     for (const auto& each : leases) {
       auto& lease = static_cast<QuorumLease&>(*each);
@@ -258,19 +258,19 @@ class QuorumRenewal final : public RenewalJob {
   void advance() noexcept override {
     try {
       if (!std::exchange(has_begun_, true)) keeper_.start_renewal(leases, *this);
-      if (!keeper_.try_collect_renewal_results(leases, limit))
-        return loop_.schedule_at(*this, limit);
+      if (!keeper_.try_collect_renewal_results(leases, deadline))
+        return loop_.schedule_at(*this, deadline);
     } catch (const std::exception&) {  // out of memory
       for (const auto& lease : leases) lease->latest_renewal = {{}, false};
     }
-    give_up();
-    end();
+    cancel();
+    report_outcomes();
   }
 
  private:
   /// Stops waiting for the keeper's results. The keeper still finishes the extensions that it has
   /// begun.
-  void give_up() noexcept override { keeper_.unregister_renewal_job(*this); }
+  void cancel() noexcept override { keeper_.unregister_renewal_job(*this); }
 
   Loop& loop_;
   QuorumKeeper& keeper_;
