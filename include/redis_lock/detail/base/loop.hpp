@@ -19,10 +19,11 @@
 #include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
-#include <redis_lock/detail/base/thread_pool.hpp>
+#include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/error.hpp>
 
 namespace redis_lock::detail {
@@ -34,12 +35,10 @@ namespace redis_lock::detail {
 /// in epoll or poll() until a job is ready, and then calls the job's advance(). One such call is a
 /// step. Steps run one at a time, so a job must never block: it would delay all the others.
 ///
-/// The loop borrows its thread from the ThreadPool. Between two steps it may move to another
-/// thread, so that the previous thread can run a callback. A job must therefore not rely on thread
-/// identity.
+/// The loop's thread shares ownership of the loop, from start() until stop().
 ///
 /// Thread-safe. mutex_ guards the schedule, and is not held during a step.
-class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_this<Loop> {
+class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
  public:
   /// Work that the loop runs in non-blocking steps, with no mutex held.
   class Job : detail::Pinned {
@@ -66,9 +65,7 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
 
   /// Creates a loop that is not running yet. It uses epoll if `may_use_epoll` is true and the
   /// system has epoll, and poll() otherwise.
-  explicit Loop(std::shared_ptr<ThreadPool> threads = new_shared<ThreadPool>(),
-                bool may_use_epoll = true)
-      : threads_(std::move(threads)), may_use_epoll_(may_use_epoll) {}
+  explicit Loop(bool may_use_epoll = true) : may_use_epoll_(may_use_epoll) {}
 
   /// Starts the loop's thread, unless the loop is already running or has been stopped. Throws a
   /// Failure of errc::no_thread if no thread can be started.
@@ -76,19 +73,19 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
     if (is_running_) return;
     const std::lock_guard guard{mutex_};
     if (stopping_ || is_running_) return;
-    threads_->begin_service(shared_from_this());
+    thread_ = spawn_thread([self = shared_from_this()] { self->serve(); });
     is_running_ = true;
   }
 
   /// Stops the loop permanently, and waits for its thread. If called from a job, returns without
   /// waiting, and the loop ends after that step.
   void stop() {
-    {
-      const std::lock_guard guard{mutex_};
-      stopping_ = true;
-      wake();
-    }
-    threads_->end_service();
+    std::unique_lock guard{mutex_};
+    stopping_ = true;
+    wake();
+    auto thread = std::move(thread_);
+    guard.unlock();
+    join_or_detach(thread);
   }
 
   /// Registers `job`, and shares its ownership until remove(). Does not schedule the job.
@@ -178,7 +175,6 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
 
   /// Pairs of due time and job number, earliest first. Each registered job has exactly one entry.
   using DueJobs = std::set<std::pair<Time, std::uint64_t>>;
-  /// Returns the set that holds the due time of `job`: urgent_ or others_.
   [[nodiscard]] DueJobs& due_of(const Job& job) noexcept {
     return job.is_urgent_ ? urgent_ : others_;
   }
@@ -255,10 +251,10 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
     return next;
   }
 
-  /// Runs due jobs on the calling thread, and sleeps while none is due. Returns when the loop
-  /// stops, or after this thread has handed the loop to another thread in order to run a posted
-  /// task.
-  void serve() noexcept override {
+  /// The main function of the loop's thread. Runs due jobs, and sleeps while none is due, until
+  /// stop() is called.
+  void serve() noexcept {
+    const ExitState::LibraryThread library_thread;
     std::vector<std::uint64_t> ready;
     std::unique_lock guard{mutex_};
     while (!stopping_) {
@@ -273,11 +269,6 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
         guard.lock();
         step_ = nullptr;
         settled_.notify_all();
-        if (!threads_->has_posted()) continue;
-        const bool is_busy = next_due() <= now;
-        guard.unlock();
-        if (threads_->hand_over_loop(is_busy)) return;
-        guard.lock();
       } else {
         sleep(guard, now, ready);
         wake_up(ready);
@@ -342,11 +333,11 @@ class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_t
     ready.clear();
   }
 
-  const std::shared_ptr<ThreadPool> threads_;
   const bool may_use_epoll_;
   std::atomic<bool> is_running_{false};  // set by start(), and never reset
   std::mutex mutex_;                     // guards all below
   std::condition_variable wake_, settled_;
+  std::thread thread_;  // not joinable before start() and after stop()
   bool stopping_ = false;
   Job* step_ = nullptr;  // the job whose step is running, or null
   std::thread::id step_by_;

@@ -23,16 +23,12 @@
 
 namespace redis_lock::detail {
 
-/// The threads of a Client: one runs the I/O loop, and the others run application callbacks.
+/// The threads of a Client that run application callbacks.
 ///
-/// A callback may block for any length of time, and must delay neither the loop nor other
+/// A callback may block for any length of time, and must delay neither the I/O loop nor other
 /// callbacks. So each running task has a thread to itself. Threads start on demand, and end after
 /// being idle for longest_idle. If the system refuses a new thread, tasks queue for the existing
 /// ones.
-///
-/// Waking another thread would add latency to each callback. So when a step of the loop posts a
-/// task and a worker is idle, the two threads swap roles (leader/followers): the loop's thread runs
-/// the task, and the idle worker takes over the loop.
 ///
 /// Each task has a tag, `about`, which is the address of the object that it concerns. The owner of
 /// that object can wait for its tasks with await(). If max_threads_per_tag tasks with one tag are
@@ -43,20 +39,10 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
  public:
   using Task = std::function<void()>;  // must not throw
 
-  /// The I/O loop, as the pool sees it.
-  class LoopBody : Pinned {
-   public:
-    virtual ~LoopBody() = default;
-    /// Runs the loop on the calling thread. Returns when the loop has stopped, or after
-    /// hand_over_loop() has returned true.
-    virtual void serve() noexcept = 0;
-  };
-
   static constexpr std::size_t max_threads_per_tag = 16;
 
   const CallingThread this_thread{};
 
-  /// Detaches the worker that ended last, if no thread has joined it.
   ~ThreadPool() {
     if (ended_.joinable()) ended_.detach();
   }
@@ -70,60 +56,18 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     keeps_thread_ = true;
   }
 
-  /// Starts a thread that runs the given loop until end_service(). Throws a Failure of
-  /// errc::no_thread if no thread can be started.
-  void begin_service(std::shared_ptr<LoopBody> server) {
-    const std::lock_guard guard{mutex_};
-    serving_ = start_thread();
-    server_ = std::move(server);
-    is_unserved_ = true;
-  }
-  /// Waits for the loop's thread to end, unless called on that thread. The caller must already have
-  /// asked the loop to stop.
-  void end_service() {
-    std::unique_lock guard{mutex_};
-    settled_.wait(guard, [this] { return !is_unserved_; });
-    auto thread = std::move(serving_);
-    const auto server = std::move(server_);  // may destroy the loop, with the mutex unlocked
-    guard.unlock();
-    join_or_detach(thread);
-  }
-  /// Returns whether a step has posted a task that is waiting for hand_over_loop(). Only the loop's
-  /// thread may call it.
-  [[nodiscard]] bool has_posted() const noexcept { return has_posted_; }
-  /// Called by the loop's thread between two steps. Hands the loop to an idle worker, runs the next
-  /// task on the calling thread, and returns true. serve() must then return.
-  ///
-  /// Returns false if no task is queued, too few workers are idle, the pool is stopping, or
-  /// `is_busy` is true because another job is due. The caller then keeps running the loop, and a
-  /// worker takes the task.
-  [[nodiscard]] bool hand_over_loop(bool is_busy) noexcept {
-    has_posted_ = false;
-    std::unique_lock guard{mutex_};
-    if (tasks_.empty()) return false;
-    const bool is_ending = stopping_ || !server_;
-    if (is_busy || is_ending || idle_ < tasks_.size()) {
-      ensure_worker();
-      return false;
-    }
-    is_unserved_ = true;
-    served_by_ = 0;
-    wake_.notify_one();
-    run_next(guard);
-    return true;
-  }
-
   /// Queues `task` for a worker under the tag `about`, and returns true. Returns false, and does
   /// not run the task, if out of memory, or if there is no worker and none can be started.
   [[nodiscard]] bool try_post(const void* about, Task&& task) noexcept {
-    const std::lock_guard guard{mutex_};
+    std::unique_lock guard{mutex_};
     try {
       tasks_.push_back({about, std::move(task)});
     } catch (const std::exception&) {  // out of memory
       return false;
     }
-    if (served_by_ == this_thread.number() && idle_ >= tasks_.size()) {
-      has_posted_ = true;
+    if (idle_ > 0) {
+      guard.unlock();  // or the worker would wake up only to wait for the mutex
+      wake_.notify_one();
       return true;
     }
     if (ensure_worker() || !threads_.empty()) return true;
@@ -178,12 +122,11 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     join_or_detach(ended);
   }
 
-  /// Runs all queued tasks, and ends all threads except the loop's. If called from a callback, the
+  /// Runs all queued tasks, and ends all threads. If called from a callback, the
   /// calling thread ends after that callback.
   void stop() {
     std::unique_lock guard{mutex_};
     stopping_ = true;
-    settled_.wait(guard, [this] { return !is_unserved_; });
     auto all = std::exchange(threads_, {});
     auto ended = std::move(ended_);
     guard.unlock();
@@ -211,18 +154,13 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
 
   // The functions below require mutex_ to be held, except work(), which locks it.
 
-  /// Starts a thread that runs work(), and counts it as idle. The caller must store the thread.
-  /// Throws a Failure of errc::no_thread if the pool is stopping, or if the system refuses.
-  [[nodiscard]] std::thread start_thread() {
-    if (stopping_) throw Failure{errc::no_thread, "the client is being destroyed"};
-    auto thread = spawn_thread([self = shared_from_this()] { self->work(); });
-    ++idle_;
-    return thread;
-  }
-  /// Starts a worker with start_thread(), and stores it in threads_.
+  /// Starts a worker, and counts it as idle. Throws a Failure of errc::no_thread if the pool is
+  /// stopping, or if the system refuses.
   void add_thread() {
+    if (stopping_) throw Failure{errc::no_thread, "the client is being destroyed"};
     threads_.reserve(threads_.size() + 1);
-    threads_.push_back(start_thread());
+    threads_.push_back(spawn_thread([self = shared_from_this()] { self->work(); }));
+    ++idle_;
   }
 
   /// Wakes an idle worker for the next task, or starts a worker, and returns true. Returns false if
@@ -287,46 +225,25 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     if (next != held_back_.end()) tasks_.splice(tasks_.begin(), held_back_, next);
   }
 
-  /// The main function of every thread. Runs the loop if the loop needs a thread, and queued tasks
-  /// otherwise. Returns, which ends the thread, when the loop that it runs stops, when the pool
-  /// stops, or after it has been idle for longest_idle. keep_thread() exempts the last worker from
-  /// that idle limit.
+  /// The main function of every worker. Runs queued tasks until the pool stops, or until the worker
+  /// has been idle for longest_idle. keep_thread() exempts the last worker from that idle limit.
   void work() {
     const ExitState::LibraryThread library_thread;
     std::unique_lock guard{mutex_};
-    while (has_task(guard)) {
+    while (wait_for_task(guard)) {
       --idle_;
-      if (tasks_.size() > (is_unserved_ ? 0 : 1)) ensure_worker();
-      if (!is_unserved_) {
-        run_next(guard);
-      } else if (!serve(guard)) {
-        return;
-      }
+      if (tasks_.size() > 1) ensure_worker();
+      run_next(guard);
       ++idle_;
     }
     --idle_;
     retire(guard);
   }
-  /// Runs the loop on the calling thread. Returns true if the loop was handed to another thread,
-  /// and false if it has stopped.
-  [[nodiscard]] bool serve(std::unique_lock<std::mutex>& guard) {
-    if (const auto me = find_this(); me != threads_.end()) std::swap(*me, serving_);
-    const auto number = this_thread.number();
-    served_by_ = number;
-    is_unserved_ = false;
-    settled_.notify_all();
-    auto server = server_;
-    guard.unlock();
-    server->serve();
-    server.reset();  // may destroy the loop
-    guard.lock();
-    return served_by_ != number;
-  }
-  /// Waits until a task is queued or the loop needs a thread, and returns true. Returns false if
-  /// the calling thread should end, because it was idle too long or the pool is stopping.
-  [[nodiscard]] bool has_task(std::unique_lock<std::mutex>& guard) {
+  /// Waits until a task is queued, and returns true. Returns false if the calling thread should
+  /// end, because it was idle too long or the pool is stopping.
+  [[nodiscard]] bool wait_for_task(std::unique_lock<std::mutex>& guard) {
     const auto until = Time::clock::now() + longest_idle;
-    while (tasks_.empty() && !is_unserved_) {
+    while (tasks_.empty()) {
       const auto end = keeps_thread_ && threads_.size() == 1 ? never : until;
       if (stopping_ || Time::clock::now() >= end) return false;
       wait_until(wake_, guard, end);
@@ -334,15 +251,11 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     return true;
   }
 
-  /// Returns the position of the calling thread in threads_, or end() if it is not there.
-  [[nodiscard]] std::vector<std::thread>::iterator find_this() {
-    return std::find_if(threads_.begin(), threads_.end(), [](const std::thread& thread) {
-      return thread.get_id() == std::this_thread::get_id();
-    });
-  }
   /// Removes the calling worker from the pool. The next worker that ends, or stop(), joins it.
   void retire(std::unique_lock<std::mutex>& guard) {
-    const auto me = find_this();
+    const auto me = std::find_if(threads_.begin(), threads_.end(), [](const std::thread& thread) {
+      return thread.get_id() == std::this_thread::get_id();
+    });
     if (me == threads_.end()) return;  // stop() joins it
     auto before = std::exchange(ended_, std::move(*me));
     threads_.erase(me);
@@ -353,20 +266,12 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   std::mutex mutex_;  // guards all below
   std::condition_variable wake_, settled_;
   std::vector<std::thread> threads_;  // the workers, which run tasks
-  std::thread serving_;               // the thread that runs the loop, or that last ran it
   std::thread ended_;                 // the worker that ended last, still to be joined
-  std::shared_ptr<LoopBody> server_;
-  std::uint64_t served_by_ = 0;  // the number of the thread that runs the loop, or 0
-  bool is_unserved_ = false;     // true while the loop waits for an idle thread to take it
   std::list<Entry> tasks_;
   std::list<Entry> held_back_;  // tasks that wait for the end of a task with the same tag
   std::size_t idle_ = 0;        // threads that wait for work or have just been started
   Running* running_ = nullptr;
   bool keeps_thread_ = false, stopping_ = false;
-
-  /// True if a step has posted a task since the last hand_over_loop(). Only the loop's thread uses
-  /// it, so it needs no mutex.
-  bool has_posted_ = false;
 };
 
 }  // namespace redis_lock::detail
