@@ -127,6 +127,23 @@ TEST_F(OneAddress, ProbesAtTheNewPrimaryVouchForNoWaitAtTheOldOne) {
   old_server.resume();
 }
 
+TEST_F(OneAddress, AWaiterFollowsARenewalThatOnlyTheNewPrimaryAccepts) {
+  old.say("SET lock:job somebody PX 600000");
+  next.say("SET lock:job somebody PX 600000");
+  const Client client{address.uri("command_timeout=10s")};
+  Lock held{client, "held", renewed_for(6s)}, lock{client, "job"};
+  held.lock();
+  next.command("SET", "lock:held", held.id(), "PX", 60'000);
+  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(30s); });
+  EXPECT_TRUE(eventually([&] { return old.info("blocked_clients") == 1; }));
+
+  address.lead_to(next_server.endpoint());
+  old.say("CONFIG SET min-replicas-to-write 1");
+  EXPECT_TRUE(eventually([&] { return next.info("blocked_clients") == 1; }));
+  (void)Lock{next_server.uri(), "job"}.reset();
+  EXPECT_TRUE(waiter.get());
+}
+
 TEST_F(OneAddress, AWaiterLeavesAPrimaryThatHangs) {
   old.say("SET lock:job somebody PX 600000");
   next.say("SET lock:job somebody PX 600000");

@@ -162,6 +162,42 @@ TEST_F(ReservedConnection, OutlivesARefusalThatConcernsOneKey) {
   EXPECT_GT(balancer.seen(), seen) << "the reserved connection is still in use";
 }
 
+/// The reserved connection leads to a server that refuses each probe, and all others to Redis.
+TEST_F(ReservedConnection, CarriesTheNextProbeAfterSplitKeysHaveFailedOne) {
+  std::atomic<int> probes{0};
+  const FakeServer migrating{FakeServer::each_command([&](const Command& command) {
+    if (command[0] == "SET") return "+OK\r\n";
+    if (command[0] == "PTTL") return ":60000\r\n";
+    if (std::count(command.begin(), command.end(), "lock:busy") == 0) return ":0\r\n";
+    ++probes;
+    return "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
+  })};
+  Proxy balancer{migrating.endpoint()};
+  const Client client{balancer.uri("command_timeout=60s")};
+  Lock held{client, "held", leased_for(60s)}, lock{client, "busy"};
+  held.lock();
+  balancer.lead_to(server.endpoint());
+  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(100s); });
+  EXPECT_TRUE(eventually([&] { return probes >= 2; }, 30s));
+  EXPECT_EQ(balancer.open(), 2U) << "no probe was retried on a new connection";
+  (void)Lock{server.uri(), "busy"}.reset();
+  EXPECT_TRUE(waiter.get());
+}
+
+/// A new connection would get the same refusal, and at a limit there is no new connection.
+TEST_F(ReservedConnection, OutlivesARefusalOfAllWrites) {
+  Proxy balancer{server.endpoint()};
+  const Client client{balancer.uri("retry_for=0&command_timeout=10s")};
+  Lock held{client, "held", leased_for(60s)}, other{client, "other"};
+  held.lock();
+  balancer.refuse_connections();
+  EXPECT_THROW((void)other.locked(), Error) << "the only connection is now reserved";
+  redis.say("CONFIG SET min-replicas-to-write 1");
+  EXPECT_THROW(held.extend(), Error);
+  redis.say("CONFIG SET min-replicas-to-write 0");
+  EXPECT_NO_THROW(held.extend());
+}
+
 /// The stall is far shorter than command_timeout. It cuts off a short call, and a renewal.
 TEST_F(ReservedConnection, OutlivesTimeoutsThatDeadlinesBringForward) {
   const Client client{server.uri("command_timeout=60s")};

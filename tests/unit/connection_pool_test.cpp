@@ -62,9 +62,10 @@ class PoolRules : public ::testing::Test {
     (void)connection->begin_exchange(ping, Time::clock::now() - age);
     fail(std::move(connection), no_reply());
   }
-  void refuse(Owned connection, const char* text) {
-    fail(std::move(connection), {redis_lock::errc::server_error, text, Failure::Kind::transient});
+  [[nodiscard]] static Failure refusal(const char* text) {
+    return {redis_lock::errc::server_error, text, Failure::Kind::transient};
   }
+  void refuse(Owned connection, const char* text) { fail(std::move(connection), refusal(text)); }
 
   const Commands ping = Commands{}.add({"PING"});
   const redis_lock::Endpoint endpoint = patient_endpoint();
@@ -146,14 +147,28 @@ TEST_F(PoolRules, ARefusalThatNoOtherServerCouldMendSparesTheReservedConnection)
   EXPECT_FALSE(waiting->is_interrupted());
 }
 
-TEST_F(PoolRules, ARefusalOfAllWritesReplacesTheReservedConnectionAndRestartsTheWaits) {
-  for (const auto* const text : {"NOREPLICAS", "BUSY", "LOADING", "READONLY"}) {
-    reserve_and_wait();
-    refuse(pool.take(0, Choice::reserved), text);
-    EXPECT_FALSE(has_idle(Choice::any)) << text;
-    EXPECT_TRUE(waiting->is_interrupted()) << text;
-    waiting.reset();
+TEST_F(PoolRules, ARefusalOfAllWritesCountsOnlyIfANewConnectionDoesBetter) {
+  reserve_and_wait();
+  for (const auto* const text : {"NOREPLICAS", "BUSY", "LOADING"}) {
+    auto reserved = pool.take(0, Choice::reserved);
+    ASSERT_TRUE(reserved) << text;
+    EXPECT_TRUE(pool.doubts_reserved(*reserved, refusal(text))) << text;
+    refuse(std::move(reserved), text);
   }
+  EXPECT_FALSE(waiting->is_interrupted());
+
+  const auto better = open_working();
+  pool.replace_reserved(*better);
+  EXPECT_TRUE(better->is_reserved());
+  EXPECT_FALSE(has_idle(Choice::any));
+  EXPECT_TRUE(waiting->is_interrupted());
+}
+
+TEST_F(PoolRules, AReplicaLosesTheReservedConnectionAndItsWaits) {
+  reserve_and_wait();
+  refuse(pool.take(0, Choice::reserved), "READONLY");
+  EXPECT_FALSE(has_idle(Choice::any));
+  EXPECT_TRUE(waiting->is_interrupted());
 }
 
 TEST_F(PoolRules, AReplicaLosesAllIdleConnections) {

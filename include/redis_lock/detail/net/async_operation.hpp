@@ -318,6 +318,7 @@ class AsyncOperation : Pinned {
   /// pool.
   void end(std::optional<Time> lease_end) {
     runner_.outages().end(connection_->server());
+    if (doubts_reserved_) pool_.replace_reserved(*connection_);
     lease_end_ = lease_end;
     state_ = State::over;
     if (!lease_end) pool_.give_back(take_connection());
@@ -330,6 +331,7 @@ class AsyncOperation : Pinned {
     loop_.forget_sockets_of(job_);
     pending_connection_.reset();
     if (connection_) pool_.report_failure(*connection_, failure);
+    doubts_reserved_ = connection_ && pool_.doubts_reserved(*connection_, failure);
     failure_ = retries_.failed(failure, connection_.get());
     if (failure_) {
       state_ = State::over;
@@ -367,6 +369,8 @@ class AsyncOperation : Pinned {
   std::unique_ptr<Connection> ask_connection_;
   /// Whether the next attempt may use a pooled connection.
   bool takes_idle_ = true;
+  /// The result of ConnectionPool::doubts_reserved() for the latest failed attempt.
+  bool doubts_reserved_ = false;
   /// True if the first connection of this attempt has become the reserved connection.
   bool has_set_aside_ = false;
   /// When the operation stops queueing for the reserved connection.

@@ -49,7 +49,8 @@ namespace redis_lock::detail {
 ///   1. A connection is judged by its own evidence, or by that of a sibling that has worked. A new
 ///      connection that stays silent says nothing about the open ones, because a balancer at its
 ///      limit behaves like that. A timeout that a caller's deadline has brought forward, or a
-///      refusal that concerns one key, says nothing about the reserved connection.
+///      refusal that concerns one key, says nothing about the reserved connection. A refusal such
+///      as NOREPLICAS counts against it only if a new connection does better: see doubts_reserved().
 ///   2. Probes vouch only for waits on the same server. A blocked waiter relies on the probes of the
 ///      reserved connection, and a new connection to the same address may reach another server. So
 ///      if the reserved connection is closed, the long waits on its server start again.
@@ -121,9 +122,23 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
 
     // The server never accepted this connection, so no wait has depended on it.
     if (is_connection_limit(failure)) reservations_.forget(failed);
-    const bool is_blameless =
-        is_timeout ? is_early : failed.usable() && !needs_other_server(failure);
+    const bool is_blameless = is_timeout ? is_early : failed.usable() && !is_from_replica(failure);
     if (failed.is_reserved() ? !is_blameless : failed.usable()) failed.retire();
+  }
+  /// Returns whether `failed` is the reserved connection, and `failure` may mean that it leads to a
+  /// former master while its address leads to the new one. The server may also just be unwell for a
+  /// moment, so the connection stays open. If the next attempt works on a new connection, the caller
+  /// must call replace_reserved(). With Sentinel or a cluster, an address always leads to the same
+  /// server.
+  [[nodiscard]] bool doubts_reserved(const Connection& failed, const Failure& failure) const {
+    return failed.is_reserved() && !topology_.can_fail_over() && refuses_all_keys(failure);
+  }
+  /// Closes the idle connections to the address of `better`, including the reserved one, and reserves
+  /// `better` instead. The caller keeps `better`.
+  void replace_reserved(Connection& better) noexcept try {
+    close_siblings(better, never, true);
+    reserve_if_needed(better);
+  } catch (const std::exception&) {  // out of memory: the next refusal leads here again
   }
 
   /// Keeps `connection` if it is sound, and otherwise closes it. A half-closed connection is kept
@@ -220,11 +235,6 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     return connection.has_pending_replies() &&
            Time::clock::now() >= after(connection.silent_since(), command_timeout_);
   }
-  /// Returns whether `failure` is a refusal after which a new connection may reach a better server.
-  /// With Sentinel or a cluster, an address always leads to the same server.
-  [[nodiscard]] bool needs_other_server(const Failure& failure) const {
-    return is_from_replica(failure) || (!topology_.can_fail_over() && refuses_all_keys(failure));
-  }
 
   /// Closes a connection that has failed.
   void close(std::unique_ptr<Connection> connection) noexcept {
@@ -236,11 +246,11 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     connection.reset();
     resend(std::move(unanswered));
   }
-  /// Closes the idle connections to the server of `failed` that were last used at `used_by` or
-  /// earlier.
-  void close_siblings(const Connection& failed, Time used_by, bool includes_reserved) {
+  /// Closes the idle connections to the server of `connection` that were last used at `used_by` or
+  /// earlier. Spares the reserved connection unless `includes_reserved` is true.
+  void close_siblings(const Connection& connection, Time used_by, bool includes_reserved) {
     const auto is_sibling = [&](const Idle& idle) {
-      return idle.since <= used_by && idle.connection->server() == failed.server() &&
+      return idle.since <= used_by && idle.connection->server() == connection.server() &&
              (includes_reserved || !idle.connection->is_reserved());
     };
     for (auto& idle : idle_.take_all(is_sibling)) close(std::move(idle.connection));

@@ -51,6 +51,7 @@ class OperationRunner final : private Redirector {
       return connector_->connect(limits.slot, retries.begin_to_connect(), limits.cancellation);
     };
     auto connection = take_idle();
+    bool doubts_reserved = false;
     try {
       for (;;) {
         bool takes_idle = false;
@@ -64,10 +65,12 @@ class OperationRunner final : private Redirector {
           assign(*connection, limits);
           auto result = work(*connection);
           outages_.end(connection->server());
+          if (doubts_reserved) pool_.replace_reserved(*connection);
           pool_.give_back(std::exchange(connection, nullptr));
           return result;
         } catch (const Failure& failure) {
           if (connection) pool_.report_failure(*connection, failure);
+          doubts_reserved = connection && pool_.doubts_reserved(*connection, failure);
           if (const auto last = retries.failed(failure, connection.get())) throw Failure{*last};
           takes_idle = !connection || is_connection_limit(failure);
         }
