@@ -89,8 +89,8 @@ class AsyncOperation : Pinned {
     give_up();
     return true;
   }
-  /// Ends the operation, and returns its connection to the pool. A connection on which the
-  /// operation's replies are still pending is closed instead.
+  /// Ends the operation, and returns its connection to the pool. If the operation's replies are
+  /// still pending, the pool closes the connection, unless it is the reserved one.
   void give_up() noexcept { pool_.give_back(abandon()); }
 
   /// Ends the operation in whatever state it is. Returns the connection on which the latest attempt

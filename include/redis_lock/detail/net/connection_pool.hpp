@@ -39,7 +39,8 @@ namespace redis_lock::detail {
 ///
 ///   - An attempt on it has failed, and a retry may help: see report_failure(). The reserved
 ///     connection may be impossible to replace, and so is spared if the failure does not concern it.
-///   - A failure on a sibling, another connection to the same server, probably concerns it too.
+///   - It is idle, and a sibling (another connection to the same address) has timed out, or has
+///     found the server to be a replica.
 ///   - It comes back unusable, for example with replies pending that its next user could not skip.
 ///   - While it is idle, the server closes it, or a reply is missing for command_timeout.
 ///   - It is not reserved, and has been idle for a minute, or more than `max_idle` are idle.
@@ -115,14 +116,16 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     const bool is_early =
         is_timeout && (failed.is_deadline_timeout(failure) || !is_overdue(failed));
     if (is_from_replica(failure)) close_siblings(failed, never, true);
-    // An early timeout is reason enough to close unreserved siblings, which are only a cache.
-    // Otherwise, after a silent change of server, each short call would fail on one of them.
+    // If the server has vanished, all idle connections to it are dead, and each would make one short
+    // call time out. So even an early timeout closes them, except for a needed reserved connection.
     if (is_timeout && failed.has_pending_replies() && failed.has_replied())
       close_siblings(failed, failed.silent_since(), !is_early || !reservations_.are_needed());
 
     // The server never accepted this connection, so no wait has depended on it.
     if (is_connection_limit(failure)) reservations_.forget(failed);
     const bool is_blameless = is_timeout ? is_early : failed.usable() && !is_from_replica(failure);
+    // Retiring makes give_back() close the connection. An unreserved connection that is unusable is
+    // closed anyway, and must stay in sync so that a release can follow its attempt.
     if (failed.is_reserved() ? !is_blameless : failed.usable()) failed.retire();
   }
   /// Returns whether `failed` is the reserved connection, and `failure` may mean that it leads to a

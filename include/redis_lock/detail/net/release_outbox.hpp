@@ -40,8 +40,8 @@ struct FlushTimes {
 ///   --------------------  ---------------------------  ----------------------------------------
 ///   send_and_wait()       on the calling thread        an ordinary unlock()
 ///   try_send_now()        on an idle connection        an unlock() that does not wait
-///   send_later()          from the queue               the same, if no connection is idle
-///   send_after_attempt()  on the attempt's connection  an id that may hold a lock for nobody
+///   send_later()          from the queue               that unlock(), if no connection is idle
+///   send_after_attempt()  on the attempt's connection  an attempt whose outcome is unknown
 ///
 /// A release that is sent without waiting stays with its connection. The next user of the connection
 /// reads the reply, or else the ConnectionPool does. If the server refuses the release for now, or

@@ -43,7 +43,8 @@ struct OperationLimits {
   Time outage_since = never;
   /// True for an operation on a lock that is held. Only those may use the reserved connection.
   bool is_for_holder = false;
-  /// True for a BatchDriver: see Connection::Operation.
+  /// True if each reply is useful without the others, as in a batch of releases. The failure of an
+  /// ASK target then loses only the redirected replies.
   bool has_independent_replies = false;
 };
 

@@ -50,8 +50,7 @@ class PendingRelease : Pinned {
   enum class Outcome : unsigned char {
     /// Send the release again immediately, on the same connection.
     again,
-    /// The server cannot run the release now. Move it to the ReleaseQueue when the connection
-    /// closes.
+    /// The server cannot run the release now. Move it to the ReleaseQueue.
     refused,
     /// The release is finished, and can be destroyed.
     ended

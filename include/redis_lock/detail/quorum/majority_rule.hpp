@@ -25,7 +25,8 @@ class NodeKey : Pinned {
   [[nodiscard]] const std::string& id() const noexcept { return id_; }
   /// Returns whether the node has granted the key, and no later reply has shown it to be gone.
   [[nodiscard]] bool exists() const noexcept { return exists_; }
-  /// Returns whether the key was granted as a claim, and has not been extended to a lease yet.
+  /// Returns whether the key is a claim: a short-lived key that the node has set for a waiter whose
+  /// turn has come. A claim does not help to hold the lock until it is extended to a full lease.
   [[nodiscard]] bool is_claim() const noexcept { return is_claim_; }
   /// Returns the time at which the grant was *received*. The key was created no later.
   [[nodiscard]] Time granted_at() const noexcept { return granted_at_; }

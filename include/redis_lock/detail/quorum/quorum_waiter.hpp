@@ -113,7 +113,7 @@ class QuorumWaiter {
                                     timing::monitored_block_limit);
   }
 
-  // Their outcomes:
+  // The replies to the waiter's requests, and their failures:
 
   /// Returns whether `read` belongs to the present id and round, and has not been answered yet.
   [[nodiscard]] bool awaits_read(const NodeView& node, const NodeRequest& read) const noexcept {
@@ -154,7 +154,8 @@ class QuorumWaiter {
   [[nodiscard]] bool was_contended() const noexcept { return is_contended_; }
   [[nodiscard]] bool had_majority_reply() const noexcept { return had_majority_reply_; }
 
-  /// Set it before start(), and save it when the wait has ended.
+  /// What earlier acquisitions of this lock have learnt. The owner of the waiter fills it in, and
+  /// saves it for the next acquisition when the wait has ended.
   WaiterMemory memory;
 
  private:
@@ -493,8 +494,9 @@ class QuorumWaiter {
     return majority_at +
            std::max<Time::duration>(min_wait_to_connect, majority_at - round_began_at_);
   }
-  /// A frozen node accepts a connection, and fails only after a timeout. A waiter that awaited that
-  /// timeout would not notice a release in the meantime.
+  /// Stops waiting for the nodes that are still connecting at connections_due_by(). A frozen node
+  /// accepts a connection, and fails only after a timeout. A waiter that awaited that timeout would
+  /// not notice a release in the meantime.
   void mark_overdue_connections(Time now) {
     for (auto& node : nodes_) {
       if (!node.connects_soon() || !tally(now).has_majority_reply) continue;
