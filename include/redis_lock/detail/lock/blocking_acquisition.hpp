@@ -86,7 +86,6 @@ class BlockingAcquisition : Pinned {
     return acquired_at_.has_value();
   }
 
-  /// Returns the arguments for Backend::acquire().
   [[nodiscard]] AcquireArguments<Backend> make_arguments(const Deadline& retry_deadline,
                                                          AwaitedValue* awaited) const {
     auto arguments = state_.make_arguments(deadline_, retry_deadline);
@@ -177,7 +176,6 @@ class BlockingAcquisition : Pinned {
   /// How long a call on a closed lock object blocks during exit() before it throws.
   static constexpr milliseconds longest_block_at_exit{10'000};
 
-  /// Ends the wait as cancelled or timed out.
   void end_as_timed_out_or_cancelled() noexcept {
     (void)end_reporter_->record_timeout_or_cancellation(contended_, cancellation_);
     status_ = CallStatus::ended_without_lock;

@@ -78,7 +78,6 @@ class LossState {
     } catch (const std::exception&) {  // out of memory: the failure is not recorded
     }
   }
-  /// Clears the recorded failure after a successful renewal.
   void clear_renewal_failure() noexcept {
     const std::lock_guard guard{mutex_};
     renewal_failure_.reset();
@@ -179,7 +178,6 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   /// Returns the counters for the statistics of the lock's Client, which all its locks share.
   [[nodiscard]] Counters& counters() const noexcept { return *counters_; }
-  /// Returns the name of the lock whose events this object delivers.
   [[nodiscard]] const std::string& name() const noexcept { return name_; }
 
   /// Makes all dispatchers with the same `owner` share ThreadPool::max_threads_per_tag threads.
@@ -319,7 +317,6 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// The queue length from which renewal events are dropped.
   static constexpr std::size_t queue_size_to_drop_renewals = 64;
 
-  /// Returns whether the kind of the event is `renewed` or `renewal_failed`.
   [[nodiscard]] static bool is_about_renewal(const Event& event) noexcept {
     return event.kind == Event::Kind::renewed || event.kind == Event::Kind::renewal_failed;
   }
@@ -361,7 +358,6 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   // The functions below need mutex_.
 
-  /// Returns whether another thread is delivering an event.
   [[nodiscard]] bool is_other_thread_delivering() const noexcept {
     return delivering_thread_ != 0 && delivering_thread_ != this_thread_.number();
   }

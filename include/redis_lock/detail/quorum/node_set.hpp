@@ -92,7 +92,6 @@ class NodeSet : Pinned {
     return nodes;
   }
 
-  /// Returns the number of nodes.
   [[nodiscard]] std::size_t size() const noexcept { return clients_.size(); }
   /// Returns the shortest Endpoint::retry_for of all nodes.
   [[nodiscard]] milliseconds retry_for() const noexcept { return retry_for_; }
@@ -214,7 +213,6 @@ class NodeSet : Pinned {
   static constexpr milliseconds maintenance_delay{100};
   static constexpr std::size_t max_locks_with_suspects = 1024;
 
-  /// Returns the smallest value of the member `time` among the endpoints of all nodes.
   [[nodiscard]] milliseconds shortest_among_endpoints(milliseconds Endpoint::*time) const {
     auto least = milliseconds::max();
     for (const auto& client : clients_) least = std::min(least, client->endpoint().*time);

@@ -363,7 +363,6 @@ class QuorumState : Pinned {
     return std::max(time_until(requested_end_, now),
                     now < renews_until_ ? lease_ : milliseconds{1});
   }
-  /// Returns how long to delay the requests that add a missing node to a held lock.
   [[nodiscard]] milliseconds join_delay() const { return std::min(lease_ / 30, milliseconds{20}); }
 
   template <class Predicate>
