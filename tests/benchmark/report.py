@@ -206,7 +206,8 @@ def measured_with(results):
     redis = re.search(r"v=(\S+)", run("redis-server", "--version")).group(1)
     software = [f"redis_lock {version}", f"Redis {redis}", f"g++ {run('g++', '-dumpfullversion').strip()}"]
     if ("version", "redis-plus-plus") in results:
-        software.append("redis-plus-plus " + ".".join(map(str, results["version", "redis-plus-plus"])))
+        numbers = results["version", "redis-plus-plus"][:3]  # each pass reports them again
+        software.append("redis-plus-plus " + ".".join(map(str, numbers)))
     processor = model.group(1).strip() if model else os.uname().machine
     return f"{', '.join(software)}, on Linux with {os.cpu_count()} cores ({processor})"
 
@@ -246,7 +247,7 @@ def operations_table():
     raw = "the same commands with raw hiredis"
     return [
         ["what is measured", "relative to", "unit", "Unix socket", "TCP"],
-        row("`Lock`: acquire and release", raw, "uncontended"),
+        row("`Lock`: acquire and release", "`SET NX PX` and the release script with raw hiredis", "uncontended"),
         row("`Lock` with `deferred_unlock`: acquire and release", "raw hiredis that waits for both replies", "deferred"),
         row("`SharedLock`: acquire and release as a reader", raw, "reading_over_raw"),
         row("`Semaphore`: acquire and release a permit", raw, "permit_over_raw"),

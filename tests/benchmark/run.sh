@@ -23,6 +23,9 @@ binaries=build/gcc/tests/benchmark
 published_parts=(comparison operations handoff waiting fairness transfers deadlines commands shared renewal
   failover quorum compile_time)
 all_parts=("${published_parts[@]}" sharing idle instructions profile compile_ratio)
+# These parts compare times of microseconds, whose ratios depend on the momentary state of the machine. With
+# --publish, their repetitions are spread over the whole run, in several passes with new servers.
+spread_parts=(comparison operations handoff waiting shared quorum)
 source tests/support/install_missing.sh
 
 # result <figure> <case> <sample>...: prints one line of JSON, as the benchmark programs do.
@@ -160,10 +163,12 @@ for argument in "$@"; do
 done
 
 time_limit=900
+passes=1
 report_options=()
 if $publish; then
   export REDIS_LOCK_BENCHMARK_ONLY_PUBLISHED=1
   time_limit=240
+  [[ -v REDIS_LOCK_BENCHMARK_REPETITIONS ]] || passes=5
   report_options=(--publish docs)
   # A folder of its own, so that no result of another kind of run gets into the page.
   results=$results/published
@@ -185,9 +190,20 @@ fi
 mkdir -p "$results"
 failed=()
 SECONDS=0
-for part in "${parts[@]}"; do
-  heading "Measure: $part (after $SECONDS s)"
-  measure "$part" >"$results/$part.jsonl" || failed+=("$part")
+for part in "${parts[@]}"; do : >"$results/$part.jsonl"; done
+for ((pass = 0; pass < passes; ++pass)); do
+  position=0
+  for part in "${parts[@]}"; do
+    if [[ " ${spread_parts[*]} " == *" $part "* ]]; then
+      export REDIS_LOCK_BENCHMARK_PASSES=$passes
+    elif ((position++ % passes == pass)); then # each other part runs in one of the passes
+      export REDIS_LOCK_BENCHMARK_PASSES=1
+    else
+      continue
+    fi
+    heading "Measure: $part (after $SECONDS s)"
+    measure "$part" >>"$results/$part.jsonl" || failed+=("$part")
+  done
 done
 heading "Figures (after $SECONDS s)"
 status=0
