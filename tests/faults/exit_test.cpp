@@ -569,6 +569,20 @@ TEST_F(ExitBesideThreads, DoesNotDeferTheUnlockOfAHolderAfterTheDestructor) {
   });
 }
 
+TEST_F(ExitBesideThreads, DoesNotDeferAnUnlockOfTheExitingThread) {
+  Proxy distant{server.endpoint()};
+  distant.delay_requests("EVAL", 100ms);
+  run_program([&] {
+    // No destructor sends the release of this lock, as with a Leader that is a local variable.
+    static auto* const lock = new Lock{distant.uri(), name, deferred(leased_for(60s))};
+    static const AtExit end{[] { lock->unlock(); }};
+    lock->lock();
+    lock->unlock();
+    lock->lock();  // begins with a BLPOP, so exit() shuts the connection down
+  });
+  EXPECT_FALSE(redis.exists(key));
+}
+
 TEST_F(ExitBesideThreads, BeginsNoJobOfACacheOrOfCallOnce) {
   run_program([&] {
     // The pause lasts for 500 ms. On a busy machine, exit() can take longer.
