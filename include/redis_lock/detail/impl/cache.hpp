@@ -54,7 +54,7 @@ namespace detail {
 /// The string contains passwords, so it must never appear in a message.
 [[nodiscard]] inline std::string keyspace_identity(const ClientState& client) {
   const auto& endpoint = client.endpoint();
-  // Two functions cannot be compared, so such a Client agrees only with its own copies.
+  // Functions cannot be compared, so a Client with `credentials` matches only its own copies.
   if (endpoint.credentials) return std::to_string(reinterpret_cast<std::uintptr_t>(&client)) + '@';
   const auto tls = endpoint.tls.value_or(Tls{});
   const auto sentinel = endpoint.sentinel.value_or(Sentinel{});
@@ -244,8 +244,9 @@ REDIS_LOCK_DEFINITION void ValueLock::refuse_if_computing(const char* operation)
         server_identity(outer_client.endpoint()) != server_identity(client.endpoint()))
       return false;
     if (keyspace_identity(outer_client) == keyspace_identity(client)) return true;
-    // Two users of one server may or may not see the same keys. Only the server can tell, by the
-    // holder's id, provided that the id is random.
+    // The Clients differ in their credentials, and may still see the same keys. They do if this
+    // Client finds the outer call's id in the lock. A fixed Options::id proves nothing, because
+    // another tenant may use it too.
     try {
       return outer.owns_lock() && outer.state().options().id.empty() && owner() == outer.id();
     } catch (const Error&) {  // the wait for the lock will fail too, and report the reason

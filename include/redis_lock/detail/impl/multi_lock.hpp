@@ -64,7 +64,7 @@ REDIS_LOCK_DEFINITION bool MultiLock::acquire(const detail::LockRequest& request
   ordered.reserve(size_);
   for (auto& each : *this) {
     ordered.emplace_back(each);
-    // Not in the constructor, because a forked child gets new dispatchers.
+    // The limit is set on each call, because a forked child gets new dispatchers.
     each.state().process().dispatcher->share_thread_limit(this);
   }
   return detail::lock_in_order(ordered.data(), ordered.size(), request);
