@@ -29,10 +29,10 @@ class ImmediateRenewals : redis_lock::detail::Pinned {
   explicit ImmediateRenewals(Extend extend)
       : renewer(std::make_shared<Renewer>(
             loop, std::chrono::seconds{1},
-            Renewer::Work{[by = std::move(extend)](Leases batch, Time until) {
-                            return std::make_shared<Job>(std::move(batch), until, by);
-                          },
-                          nullptr})) {
+            Renewer::Hooks{[by = std::move(extend)](Leases batch, Time until) {
+                             return std::make_shared<Job>(std::move(batch), until, by);
+                           },
+                           nullptr})) {
     loop->add(renewer);
   }
   ~ImmediateRenewals() { stop(); }

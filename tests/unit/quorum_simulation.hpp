@@ -474,7 +474,7 @@ class QuorumSimulation {
     auto& leases = process.leases;
     if (leases.phase() == Phase::held && now_ >= process.renewed_at + lease_ / 3) {
       process.renewed_at = now_;
-      leases.extend(lease_, now_);
+      leases.start_extension(lease_, now_);
     }
     for (bool is_done = false; !std::exchange(is_done, true);) {
       leases.advance(now_);
@@ -528,16 +528,16 @@ class QuorumSimulation {
       const auto timeout = regime_ == Regime::maintenance ? milliseconds{300} : milliseconds{30};
       process.leases.waiter().set_deadline(now_ + (chance(30) ? milliseconds{0} : timeout), now_);
     }
-    // This process forgets its suspects each time, and now and then the contention, too.
+    // This process forgets its minority keys each time, and now and then the contention, too.
     if (p % 3 == 2)
       process.leases.waiter().memory = {process.leases.waiter().memory.was_contended && chance(50),
                                         {}};
-    process.leases.acquire(ids_, now_);
+    process.leases.start_acquisition(ids_, now_);
     advance(p);
   }
   void finish(std::size_t p) {
     auto& process = processes_[p];
-    process.leases.release(now_);
+    process.leases.start_release(now_);
     process.held_since = {};
     vacant_since_ = now_;
     process.broken_at = never;
@@ -582,7 +582,7 @@ class QuorumSimulation {
     for (std::size_t pass = 0; pass <= nodes_.size(); ++pass) {  // one may confirm the next
       for (std::size_t i = 0; i < nodes_.size(); ++i) {
         auto& to = process.to[i];
-        const bool counts = leases.rule().counts(leases.nodes()[i].key);
+        const bool counts = leases.rule().counts_toward_majority(leases.nodes()[i].key);
         to.counts = counts && (to.counts || may_count(to));
         if (counts && !to.counts && pass == nodes_.size()) fail("a key counts too early");
       }
@@ -622,7 +622,7 @@ class QuorumSimulation {
     auto& process = processes_[p];
     trace(": ", p, " holds it");
     process.held_since = process.renewed_at = now_;
-    process.leases.renew_until(never);
+    process.leases.set_auto_renewal_end(never);
     ++process.turns;
     for (std::size_t i = 0; i < nodes_.size(); ++i)
       process.to[i].counts = process.leases.nodes()[i].key.exists();
@@ -630,7 +630,7 @@ class QuorumSimulation {
     if (regime_ == Regime::paused) judge_vacancy();
     vacant_since_ = never;
     const auto& all = process.leases.nodes();
-    const auto gives_no_more = [](const auto& node) { return node.late_grants > 1; };
+    const auto gives_no_more = [](const auto& node) { return node.late_grants_in_a_row > 1; };
     if (process.leases.rule().held_until() - now_ < lease_ / 3 &&
         std::none_of(all.begin(), all.end(), gives_no_more))
       fail("little is left of a new lease");

@@ -50,7 +50,7 @@ class ThreeNodes : public ::testing::Test {
   using Kind = NodeRequest::Kind;
 
   ThreeNodes() {
-    leases.acquire(ids, start);
+    leases.start_acquisition(ids, start);
     for (std::size_t i = 0; i < 3; ++i) asked.push_back(leases.take_request(i, start));
   }
   void answer(std::size_t node, const NodeRequest& request, const NodeAnswer& said, Time now) {
@@ -73,7 +73,7 @@ class QuorumStates : public ThreeNodes {
     answer(2, asked[2], refusal, start + 1ms);
     answer(0, asked[0], grant, start + 1ms);
     answer(1, asked[1], grant, start + 1ms);
-    leases.renew_until(Time::max());
+    leases.set_auto_renewal_end(Time::max());
   }
 };
 
@@ -87,21 +87,21 @@ TEST_F(QuorumStates, CountWhenAMajorityIsConfirmedLaterThanTheirGrant) {
   const auto joins = leases.take_request(2, start + 20ms);
   EXPECT_EQ(joins.kind, NodeRequest::Kind::take);
   EXPECT_NE(joins.id, asked[2].id) << "each SET has an id of its own";
-  leases.extend(3s, start + 1000ms);
+  leases.start_extension(3s, start + 1000ms);
   const auto one = leases.take_request(0, start + 1000ms),
              two = leases.take_request(1, start + 1000ms);
   answer(2, joins, grant, start + 1010ms);
   answer(0, one, grant, start + 1020ms);
   answer(1, two, grant, start + 1020ms);
-  EXPECT_FALSE(leases.rule().counts(leases.nodes()[2].key))
+  EXPECT_FALSE(leases.rule().counts_toward_majority(leases.nodes()[2].key))
       << "these requests were under way before";
   EXPECT_LE(leases.next_request_at(0), start + 1200ms) << "the others are renewed early";
   const auto again = leases.take_request(0, start + 1200ms),
              last = leases.take_request(1, start + 1200ms);
   answer(0, again, grant, start + 1201ms);
   answer(1, last, grant, start + 1201ms);
-  EXPECT_TRUE(leases.rule().counts(leases.nodes()[2].key));
-  leases.extend(3s, start + 2300ms);
+  EXPECT_TRUE(leases.rule().counts_toward_majority(leases.nodes()[2].key));
+  leases.start_extension(3s, start + 2300ms);
   answer(0, leases.take_request(0, start + 2300ms), gone, start + 2301ms);
   EXPECT_FALSE(leases.majority_result()) << "another node may lose the key";
   answer(1, leases.take_request(1, start + 2300ms), gone, start + 2301ms);
@@ -109,17 +109,17 @@ TEST_F(QuorumStates, CountWhenAMajorityIsConfirmedLaterThanTheirGrant) {
 }
 
 TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
-  leases.extend(1s, start + 100ms);
+  leases.start_extension(1s, start + 100ms);
   leases.on_failure(0, leases.take_request(0, start + 100ms), false, start + 101ms);
   answer(1, leases.take_request(1, start + 100ms), grant, start + 101ms);
-  leases.extend(3s, start + 200ms);
+  leases.start_extension(3s, start + 200ms);
   answer(0, leases.take_request(0, start + 200ms), grant, start + 201ms);
   answer(1, leases.take_request(1, start + 200ms), grant, start + 201ms);
   EXPECT_EQ(leases.rule().held_until(), start + 200ms + redis_lock::detail::validity(1s));
 }
 
 TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {
-  leases.extend(3s, start + 100ms);
+  leases.start_extension(3s, start + 100ms);
   const auto one = leases.take_request(0, start + 100ms);
   answer(2, leases.take_request(2, start + 100ms), grant, start + 101ms);
   answer(0, one, gone, start + 101ms);
@@ -129,7 +129,7 @@ TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {
 }
 
 TEST_F(QuorumStates, AreNotShortenedForOneThatJoins) {
-  leases.extend(60s, start + 100ms);
+  leases.start_extension(60s, start + 100ms);
   for (std::size_t i = 0; i < 3; ++i)
     answer(i, leases.take_request(i, start + 100ms), grant, start + 101ms);
   const auto end = leases.rule().held_until();
@@ -137,12 +137,12 @@ TEST_F(QuorumStates, AreNotShortenedForOneThatJoins) {
     ASSERT_LE(leases.next_request_at(i), start + 200ms);
     answer(i, leases.take_request(i, start + 200ms), grant, start + 201ms);
   }
-  EXPECT_TRUE(leases.rule().counts(leases.nodes()[2].key));
+  EXPECT_TRUE(leases.rule().counts_toward_majority(leases.nodes()[2].key));
   EXPECT_GE(leases.rule().held_until(), end);
 }
 
 TEST_F(QuorumStates, WithoutRenewalGiveTheRestToOneThatJoins) {
-  leases.renew_until(Time::min());
+  leases.set_auto_renewal_end(Time::min());
   ASSERT_LE(leases.next_request_at(2), start + 1s);
   const auto joins = leases.take_request(2, start + 1s);
   EXPECT_EQ(joins.sent + joins.lease, leases.rule().held_until());
@@ -151,7 +151,7 @@ TEST_F(QuorumStates, WithoutRenewalGiveTheRestToOneThatJoins) {
 }
 
 TEST_F(QuorumStates, AreNotShortenedByAnExtensionThatHasFailed) {
-  leases.extend(1s, start + 100ms);
+  leases.start_extension(1s, start + 100ms);
   leases.abandon_extension();
   EXPECT_EQ(leases.next_request_at(0), Time::max());
 }
@@ -162,12 +162,12 @@ TEST_F(QuorumStates, AskOneThatKeepsRefusingWithEachRenewal) {
     leases.on_failure(2, leases.take_request(2, now), true, now);
   }
   EXPECT_LT(leases.nodes()[2].write_sent_at, start + 1s);
-  leases.extend(3s, start + 1s);
+  leases.start_extension(3s, start + 1s);
   EXPECT_EQ(leases.next_request_at(2), start + 1s);
 }
 
 TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyIsDown) {
-  leases.release(start + 10ms);
+  leases.start_release(start + 10ms);
   answer(1, leases.take_request(1, start + 10ms), grant, start + 11ms);
   EXPECT_EQ(leases.next_request_at(2), Time::max()) << "it has no key";
   leases.set_reachability(0, QuorumState::Reachability::down, {});
@@ -180,7 +180,7 @@ TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyIsDown) {
 }
 
 TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyHangs) {
-  leases.release(start + 10ms);
+  leases.start_release(start + 10ms);
   (void)leases.take_request(0, start + 10ms);
   answer(1, leases.take_request(1, start + 10ms), grant, start + 11ms);
   ASSERT_EQ(leases.next_advance_at(), start + 510ms);
@@ -326,7 +326,7 @@ TEST_F(WaiterOnNodes, ThatTriesOnceYieldsOnlyToAFreshClaim) {
     QuorumState once{3, 3s};
     once.waiter().memory.was_contended = true;
     once.waiter().set_deadline(start, start);
-    once.acquire(ids, start);
+    once.start_acquisition(ids, start);
     for (std::size_t i = 0; i < 3; ++i)
       once.on_reply(i, once.take_request(i, start),
                     {ScriptResult::other_holder, i == 0 ? "woken" : "", left}, start);
@@ -339,7 +339,7 @@ TEST_F(WaiterOnNodes, YieldsToAFreshClaimOnALaterNode) {
   for (const auto left : {4500ms, 3000ms, 60'000ms}) {
     QuorumState state{3, 3s};
     state.waiter().memory.was_contended = true;
-    state.acquire(ids, start);
+    state.start_acquisition(ids, start);
     for (std::size_t i = 0; i < 3; ++i)
       state.on_reply(i, state.take_request(i, start),
                      {ScriptResult::other_holder, i == 1 ? "woken" : "", left}, start);
@@ -393,7 +393,7 @@ TEST(QuorumStatesWhileNodesConnect, AreAwaitedIfTheyComeRightAfterTheMajority) {
   const IdSource ids;
   const Time start{1s};
   QuorumState leases{3, 3s};
-  leases.acquire(ids, start);
+  leases.start_acquisition(ids, start);
   leases.set_reachability(2, redis_lock::detail::NodeView::Reachability::connecting, {});
   const auto answer = [&](std::size_t node, const NodeRequest& request, Time now) {
     leases.on_reply(node, request, {ScriptResult::ok}, now);
@@ -409,7 +409,7 @@ TEST(QuorumStatesWhileNodesConnect, AreAwaitedIfTheyComeRightAfterTheMajority) {
   EXPECT_EQ(leases.phase(), QuorumState::Phase::acquiring);
   answer(2, last, start + 9ms);
   EXPECT_EQ(leases.phase(), QuorumState::Phase::held);
-  EXPECT_TRUE(leases.rule().counts(leases.nodes()[2].key));
+  EXPECT_TRUE(leases.rule().counts_toward_majority(leases.nodes()[2].key));
 }
 
 /// Seeds of the simulation: few as a rule, which fail if any part of the rule, or of the order of waiters, is taken out.

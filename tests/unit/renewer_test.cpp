@@ -71,7 +71,7 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
       [](const auto& batch, Time) { batch.front()->latest_renewal = {ScriptResult::gone}; }};
   const auto earlier = begin_lease(1h);
   earlier->expires_at = earlier->expires_at.load() - 1ms;
-  renewals.renewer->renew_now();
+  renewals.renewer->renew_all_now();
   const auto later = begin_lease(1h);
   renewals.renewer->track_lease(later);
   renewals.renewer->track_lease(earlier);
@@ -86,7 +86,7 @@ TEST(UnansweredRenewal, MayHaveShortenedALongExtension) {
   const auto lease = begin_lease(10min);
   lease->expires_at = Time::clock::now() + 24h;
   renewals.renewer->track_lease(lease);
-  renewals.renewer->renew_now();
+  renewals.renewer->renew_all_now();
   renewals.renewer->start();
   EXPECT_TRUE(eventually([&] { return lease->expires_at.load() <= Time::clock::now() + 10min; }));
 }
@@ -171,12 +171,12 @@ TEST(Renewal, IsNotHeldUpByAnotherServer) {
   const auto loop = std::make_shared<Loop>();
   const auto renewer = std::make_shared<Renewer>(
       loop, 10s,
-      Renewer::Work{[](Leases batch, Time until) {
-                      return std::make_shared<Renewing>(std::move(batch), until);
-                    },
-                    [](Slot slot) {
-                      return redis_lock::Address{"", slot};
-                    }});
+      Renewer::Hooks{[](Leases batch, Time until) {
+                       return std::make_shared<Renewing>(std::move(batch), until);
+                     },
+                     [](Slot slot) {
+                       return redis_lock::Address{"", slot};
+                     }});
   loop->add(renewer);
   renewer->start();
   const auto silent = begin_lease(10s), other = begin_lease(10s);

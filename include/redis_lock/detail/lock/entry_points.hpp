@@ -71,7 +71,8 @@ struct EntryPoints<ClientState> {
   /// Creates the state of a lock object. If `waits` is null, the state gets its own WaitList.
   LockState<SingleServer>* (*new_lock_state)(const BackendArguments&, const std::string& name,
                                              Options&&, const std::shared_ptr<WaitList>& waits);
-  bool (ClientState::*run)(const OperationLimits&, const FunctionRef<bool(Connection&)>& work);
+  bool (ClientState::*run_operation)(const OperationLimits&,
+                                     const FunctionRef<bool(Connection&)>& work);
   Replies (*exchange)(Connection&, const Commands&);
   void (Connection::*check_alive)();
   void (*survive_exit)(const std::shared_ptr<ClientState>&) noexcept;

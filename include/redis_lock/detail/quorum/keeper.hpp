@@ -77,7 +77,7 @@ class QuorumKeeper final : public Loop::Job {
   /// release, either on its own channels or by calling finish_release_async().
   void begin_release(const QuorumLeasePtr& lease) {
     const std::lock_guard guard{mutex_};
-    lease->quorum.release(Time::clock::now());
+    lease->quorum.start_release(Time::clock::now());
     active_leases_.erase(lease);
     channels_->queue_releases(lease, false);  // pipelined after the loop's own requests, if any
     for (auto& channel : *channels_) {
@@ -107,7 +107,7 @@ class QuorumKeeper final : public Loop::Job {
     for (const auto& each : leases) {
       const auto lease = std::static_pointer_cast<QuorumLease>(each);
       if (lease->quorum.phase() != QuorumState::Phase::held) continue;
-      lease->quorum.extend(lease->requested, now);
+      lease->quorum.start_extension(lease->requested, now);
       activate_lease(lease);
     }
   }
@@ -145,7 +145,7 @@ class QuorumKeeper final : public Loop::Job {
     std::unique_lock guard{mutex_};
     const auto& quorum = lease->quorum;
     if (quorum.phase() == QuorumState::Phase::held) {
-      lease->quorum.extend(duration, Time::clock::now());
+      lease->quorum.start_extension(duration, Time::clock::now());
       activate_lease(lease);
     }
     try {

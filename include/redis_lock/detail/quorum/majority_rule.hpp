@@ -95,21 +95,21 @@ class MajorityRule {
       return key.exists_ && key.certain_until_ > now;
     };
     if (!is_majority(is_certain)) return false;
-    unbroken_until_ = now;
+    held_without_gap_until_ = now;
     return true;
   }
-  [[nodiscard]] bool counts(const NodeKey& key) const noexcept {
-    return key.exists_ && key.granted_at_ <= unbroken_until_;
+  [[nodiscard]] bool counts_toward_majority(const NodeKey& key) const noexcept {
+    return key.exists_ && key.granted_at_ <= held_without_gap_until_;
   }
   [[nodiscard]] bool has_majority() const {
-    return is_majority([this](const NodeKey& key) { return counts(key); });
+    return is_majority([this](const NodeKey& key) { return counts_toward_majority(key); });
   }
   /// Returns Time::min() if fewer than a majority of the keys count.
   [[nodiscard]] Time held_until() const {
     return latest_reached_by_majority(&NodeKey::certain_until_);
   }
   /// Returns the time up to which the replies prove that the lock has been held without a gap.
-  [[nodiscard]] Time unbroken_until() const noexcept { return unbroken_until_; }
+  [[nodiscard]] Time held_without_gap_until() const noexcept { return held_without_gap_until_; }
 
   // The evidence, which consists of the write requests and their outcomes:
 
@@ -147,7 +147,7 @@ class MajorityRule {
       const auto lease = std::min(request.lease, key.shortest_lease_in_doubt_);
       key.certain_until_ = after(request.sent, validity(lease));
     }
-    extend_unbroken_period();
+    extend_gapless_hold();
     return true;
   }
   /// Records that the node has answered the pending request with an error, and has not run it.
@@ -173,24 +173,25 @@ class MajorityRule {
   [[nodiscard]] Time latest_reached_by_majority(Time NodeKey::*time) const {
     auto latest = Time::min();
     for (const auto& key : keys_) {
-      if (!counts(key) || key.*time <= latest) continue;
+      if (!counts_toward_majority(key) || key.*time <= latest) continue;
       const auto is_as_late = [&](const NodeKey& other) {
-        return counts(other) && other.*time >= key.*time;
+        return counts_toward_majority(other) && other.*time >= key.*time;
       };
       if (is_majority(is_as_late)) latest = key.*time;
     }
     return latest;
   }
   /// Applies rule 4. Repeats, because a key that begins to count may allow a further advance.
-  void extend_unbroken_period() {
-    for (auto before = Time::min(); before != unbroken_until_;) {
-      before = unbroken_until_;
-      unbroken_until_ = std::max(before, latest_reached_by_majority(&NodeKey::confirmed_at_));
+  void extend_gapless_hold() {
+    for (auto before = Time::min(); before != held_without_gap_until_;) {
+      before = held_without_gap_until_;
+      held_without_gap_until_ =
+          std::max(before, latest_reached_by_majority(&NodeKey::confirmed_at_));
     }
   }
 
   std::vector<NodeKey> keys_;
-  Time unbroken_until_ = Time::min();  // Time::min() until the lock is acquired
+  Time held_without_gap_until_ = Time::min();  // Time::min() until the lock is acquired
 };
 
 }  // namespace redis_lock::detail

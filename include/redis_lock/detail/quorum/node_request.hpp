@@ -19,13 +19,13 @@ namespace redis_lock::detail {
 
 /// Returns `id` without its last four digits, which count the SETs of an acquisition. The result is
 /// the same for all ids of one acquisition. An id of fewer than 32 characters is returned whole.
-[[nodiscard]] inline std::string_view acquisition_of(std::string_view id) {
+[[nodiscard]] inline std::string_view without_set_number(std::string_view id) {
   return id.substr(0, id.size() - (id.size() < 32 ? 0 : 4));
 }
 
 /// Returns `id` with its last four digits replaced by `number`.
 [[nodiscard]] inline std::string with_set_number(std::string id, std::uint32_t number) {
-  const auto first = acquisition_of(id).size();
+  const auto first = without_set_number(id).size();
   for (auto at = id.size(); at > first; number /= 10)
     id[--at] = static_cast<char>('0' + number % 10);
   return id;
@@ -38,13 +38,13 @@ class AcquisitionId {
  public:
   [[nodiscard]] const std::string& text() const noexcept { return text_; }
 
-  void replace_from(const IdSource& source) {
+  void regenerate(const IdSource& source) {
     text_ = with_set_number(source.next(), 0);
     repeated_sets_ = 0;
   }
   /// Returns the id for a SET on a node whose latest SET had the id `previous`.
-  [[nodiscard]] std::string for_set_after(std::string_view previous) {
-    const bool is_repeated = acquisition_of(previous) == acquisition_of(text_);
+  [[nodiscard]] std::string id_for_next_set(std::string_view previous) {
+    const bool is_repeated = without_set_number(previous) == without_set_number(text_);
     return is_repeated ? with_set_number(text_, ++repeated_sets_) : text_;
   }
 
@@ -81,7 +81,7 @@ struct NodeAnswer {
   /// other_holder if not.
   ScriptResult result = ScriptResult::gone;
   std::string holder{};  // the other id on the node; empty if there is none, or if it was not read
-  milliseconds left{};   // the remaining lease of `holder`
+  milliseconds holder_ttl{};  // the remaining lease of `holder`
 };
 
 }  // namespace redis_lock::detail

@@ -56,9 +56,9 @@ struct QuorumClientState final : ClientState::QuorumHook {
   std::mutex mutex;
   /// The NodeSets whose first node is this Client. Guarded by `mutex`.
   std::vector<std::weak_ptr<NodeSet>> node_sets;
-  /// The suspects of the locks whose first node is this Client, by the hash of the lock's key. They
-  /// are kept here because a NodeSet ends with its last lock object. Guarded by `mutex`.
-  std::map<std::size_t, std::vector<Suspect>> suspects;
+  /// The minority keys of the locks whose first node is this Client, by the hash of the lock's key.
+  /// They are kept here because a NodeSet ends with its last lock object. Guarded by `mutex`.
+  std::map<std::size_t, std::vector<MinorityKey>> minority_keys;
 };
 
 /// The servers of a QuorumLock, with the jobs that serve them: a Renewer, a QuorumKeeper and a
@@ -136,20 +136,21 @@ class NodeSet : Pinned {
     return statuses;
   }
 
-  /// Keeps the suspects (see Rivals) that an acquisition has found, so that the next lock object
-  /// need not wait again to recognize a leftover.
-  void remember_suspects(std::size_t key_hash, const std::vector<Suspect>& suspects) const {
+  /// Keeps the minority keys (see Rivals) that an acquisition has found, so that the next lock
+  /// object need not wait again to recognize a leftover.
+  void remember_minority_keys(std::size_t key_hash,
+                              const std::vector<MinorityKey>& minority_keys) const {
     auto& first = QuorumClientState::of(client());
     const std::lock_guard guard{first.mutex};
-    if (first.suspects.size() >= max_locks_with_suspects) first.suspects.clear();
-    first.suspects[key_hash] = suspects;
+    if (first.minority_keys.size() >= max_locks_with_minority_keys) first.minority_keys.clear();
+    first.minority_keys[key_hash] = minority_keys;
   }
-  /// Returns what remember_suspects() has kept: one entry for each node, or no entries.
-  [[nodiscard]] std::vector<Suspect> recall_suspects(std::size_t key_hash) const {
+  /// Returns what remember_minority_keys() has kept: one entry for each node, or no entries.
+  [[nodiscard]] std::vector<MinorityKey> recall_minority_keys(std::size_t key_hash) const {
     auto& first = QuorumClientState::of(client());
     const std::lock_guard guard{first.mutex};
-    const auto found = first.suspects.find(key_hash);
-    if (found == first.suspects.end() || found->second.size() != size()) return {};
+    const auto found = first.minority_keys.find(key_hash);
+    if (found == first.minority_keys.end() || found->second.size() != size()) return {};
     return found->second;
   }
 
@@ -181,7 +182,7 @@ class NodeSet : Pinned {
           new_shared<Renewer>(loop,
                               nodes.shortest_among_endpoints(&Endpoint::connect_timeout) +
                                   3 * nodes.shortest_among_endpoints(&Endpoint::command_timeout),
-                              Renewer::Work{renew, nullptr});
+                              Renewer::Hooks{renew, nullptr});
       for (const auto& client : nodes.clients_) all.push_back(&QuorumClientState::of(*client).node);
       loop->add(renewer);
       loop->add(maintenance);
@@ -204,14 +205,14 @@ class NodeSet : Pinned {
     const std::shared_ptr<QuorumKeeper> keeper;
     std::shared_ptr<Renewer> renewer;
     const std::shared_ptr<Maintenance> maintenance =
-        new_shared<Maintenance>(*loop, [this] { return nodes.maintain(); });
+        new_shared<Maintenance>(*loop, [this] { return nodes.maintain_connections(); });
     std::vector<Node*> all;
   };
 
   /// How long pending replies and untaken connections are left for the next caller, before the I/O
   /// loop deals with them.
   static constexpr milliseconds maintenance_delay{100};
-  static constexpr std::size_t max_locks_with_suspects = 1024;
+  static constexpr std::size_t max_locks_with_minority_keys = 1024;
 
   [[nodiscard]] milliseconds shortest_among_endpoints(milliseconds Endpoint::*time) const {
     auto least = milliseconds::max();
@@ -220,10 +221,10 @@ class NodeSet : Pinned {
   }
 
   /// Maintains the connections of all nodes. Returns the time at which to do so again.
-  [[nodiscard]] Time maintain() const {
+  [[nodiscard]] Time maintain_connections() const {
     auto next = never;
     for (const auto& client : clients_) {
-      next = std::min(next, client->maintain());
+      next = std::min(next, client->maintain_connections());
       if (QuorumClientState::of(*client).node.has_untaken_connection())
         next = std::min(next, after(Time::clock::now(), maintenance_delay));
     }

@@ -29,9 +29,9 @@ struct NodeView {
   /// - down: the node has failed.
   enum class Reachability : unsigned char { open, connecting, slow, down };
   /// The state of a waiter's latest read of the node.
-  enum class Read : unsigned char { none, due, sent, received };
+  enum class ReadState : unsigned char { none, due, sent, received };
   /// An id that must be released.
-  struct Abandoned {
+  struct AbandonedId {
     std::string id;
     bool wakes;  // whether its release wakes the next waiter
   };
@@ -39,7 +39,7 @@ struct NodeView {
   /// The bounds of the back-off between requests to one node.
   static constexpr milliseconds min_backoff{5}, max_backoff{500};
   /// How long to wait for a reply that cannot change the result.
-  static constexpr milliseconds linger{5};
+  static constexpr milliseconds optional_reply_wait{5};
 
   explicit NodeView(NodeKey& its_key) noexcept : key(its_key) {}
 
@@ -54,7 +54,7 @@ struct NodeView {
   }
   /// Returns whether a waiter knows who has the key: the waiter itself, another id, or nobody.
   [[nodiscard]] bool is_holder_known() const noexcept {
-    return key.exists() || !other_id.empty() || read_state == Read::received;
+    return key.exists() || !other_id.empty() || read_state == ReadState::received;
   }
   [[nodiscard]] bool is_write_pending() const noexcept { return key.pending_write() != Kind::none; }
   [[nodiscard]] bool is_blpop_pending() const noexcept {
@@ -66,13 +66,14 @@ struct NodeView {
   }
   /// Returns the time until which to wait for a reply that cannot change the result, so that an
   /// operation reaches all nearby nodes. Returns Time::min() if the reply is not worth waiting for.
-  [[nodiscard]] Time lingers_until(Time now) const {
+  [[nodiscard]] Time awaits_optional_reply_until(Time now) const {
     const auto answer_at = write_sent_at + min_round_trip;
     // Wait for an extension even from a distant node: one left in doubt caps all later ones.
-    const bool is_due_soon =
-        (key.pending_write() == Kind::extend ? write_sent_at : answer_at) <= now + linger;
+    const bool is_due_soon = (key.pending_write() == Kind::extend ? write_sent_at : answer_at) <=
+                             now + optional_reply_wait;
     const bool is_awaited = is_write_pending() && is_responsive();
-    return is_awaited && is_due_soon ? answer_at + min_round_trip + linger : Time::min();
+    return is_awaited && is_due_soon ? answer_at + min_round_trip + optional_reply_wait
+                                     : Time::min();
   }
 
   /// Forgets the key, and schedules its release if the node has or may still grant it.
@@ -83,7 +84,7 @@ struct NodeView {
   }
 
   NodeKey& key;
-  std::vector<Abandoned> ids_to_release;  // abandoned ids whose release has not been sent yet
+  std::vector<AbandonedId> ids_to_release;  // abandoned ids whose release has not been sent yet
   /// The result of the latest request. Empty if there is none yet, or the request failed.
   std::optional<ScriptResult> last_result;
   std::string other_id;        // empty if no other id was found on the node
@@ -104,22 +105,22 @@ struct NodeView {
 
   // For the results of operations:
   /// Whether another id was found after this acquisition had the key.
-  bool was_replaced = false;
+  bool was_key_taken_by_other = false;
   /// Whether the node has replied to the release.
-  bool is_released = false;
+  bool has_answered_release = false;
   /// Whether an earlier release got no reply, so that a missing key is not a loss.
-  bool may_be_released = false;
+  bool has_unanswered_release = false;
   bool may_have_abandoned_id = false;
 
   // For the QuorumWaiter:
-  Read read_state = Read::none;
+  ReadState read_state = ReadState::none;
   /// Whether to retry the SET although the node has another holder.
   bool must_retry_set = false;
   bool refuses_blpop = false;
   Time blpop_failed_at{};
   /// The number of consecutive grants or extensions with at most a third of the lease left when
   /// their reply arrived.
-  unsigned late_grants = 0;
+  unsigned late_grants_in_a_row = 0;
 };
 
 }  // namespace redis_lock::detail

@@ -63,7 +63,7 @@ class QuorumState : Pinned {
   // Operations. Call advance() after any of them.
 
   /// Starts an acquisition. QuorumWaiter::start() describes the arguments.
-  void acquire(const IdSource& ids, Time now, std::string_view previous_id = {}) {
+  void start_acquisition(const IdSource& ids, Time now, std::string_view previous_id = {}) {
     releases_everywhere_ = false;
     duplicate_node_ = no_node;
     phase_ = Phase::acquiring;
@@ -75,22 +75,22 @@ class QuorumState : Pinned {
     phase_ = Phase::idle;
   }
   /// Starts to set the lease on each node to `lease`. See majority_result() for the result.
-  void extend(milliseconds lease, Time now) {
+  void start_extension(milliseconds lease, Time now) {
     extension_lease_ = lease;
     operation_began_at_ = now;
-    requested_end_ = after(now, lease);
+    requested_lease_end_ = after(now, lease);
     for (auto& node : nodes_) node.retry_at = std::min(node.retry_at, now);
   }
   /// Stops sending the latest extension to further nodes, because it was reported as failed.
   void abandon_extension() {
     operation_began_at_ = Time::min();
-    requested_end_ = rule_.held_until();
+    requested_lease_end_ = rule_.held_until();
   }
   /// Sets the time until which the lock is renewed automatically. Only until then does a node that
   /// joins late cause an extra extension of the other nodes.
-  void renew_until(Time time) { renews_until_ = time; }
+  void set_auto_renewal_end(Time time) { auto_renewal_end_ = time; }
   /// Starts releasing the lock on all nodes. See majority_result() for the result.
-  void release(Time now) {
+  void start_release(Time now) {
     phase_ = Phase::released;
     operation_began_at_ = now;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
@@ -117,24 +117,26 @@ class QuorumState : Pinned {
     if (request.kind == Kind::read) return waiter_.on_read_reply(node, request, answer, now);
     const bool is_release = request.kind == Kind::release;
     const bool had_key = node.key.exists();
-    const bool has_found_key = !is_lost(answer.result) || (is_release && node.may_be_released);
+    const bool has_found_key =
+        !is_lost(answer.result) || (is_release && node.has_unanswered_release);
     if (!rule_.on_reply(i, request, has_found_key, now)) return;
     if (phase_ == Phase::acquiring) waiter_.on_write_reply(node, request, now);
     node.last_result = answer.result;
-    node.is_released = is_release;
+    node.has_answered_release = is_release;
     if (has_found_key) {
-      node.was_replaced = false;
+      node.was_key_taken_by_other = false;
       node.other_id.clear();
       node.backoff = {};
       return;
     }
-    if (acquisition_of(answer.holder) == acquisition_of(id()) && !node.may_have_abandoned_id)
+    if (without_set_number(answer.holder) == without_set_number(id()) &&
+        !node.may_have_abandoned_id)
       duplicate_node_ = i;
-    if (had_key) node.was_replaced = answer.result == ScriptResult::other_holder;
+    if (had_key) node.was_key_taken_by_other = answer.result == ScriptResult::other_holder;
     const bool is_new_state = had_key || answer.holder.empty() ||
                               (phase_ == Phase::held && answer.holder != node.other_id);
     node.other_id = answer.holder;
-    node.other_id_expires_at = after(now, answer.left);
+    node.other_id_expires_at = after(now, answer.holder_ttl);
     node.backoff = is_new_state ? milliseconds{} : next_backoff(node);
     node.retry_at = now + node.backoff;
   }
@@ -144,7 +146,7 @@ class QuorumState : Pinned {
     auto& node = nodes_[i];
     if (request.kind == Kind::read) {
       if (!waiter_.awaits_read(node, request)) return;
-      node.read_state = NodeView::Read::due;
+      node.read_state = NodeView::ReadState::due;
     } else {
       if (!node.key.awaits_reply_to(request)) return;
       if (request.kind == Kind::queue) waiter_.on_blpop_failure(node, request, is_refusal, now);
@@ -160,19 +162,19 @@ class QuorumState : Pinned {
     // Retry a node that keeps refusing only with each renewal, because the process may hold
     // thousands of locks.
     const bool rests = phase_ == Phase::held && is_refusal && node.backoff == NodeView::max_backoff;
-    node.retry_at = rests ? requested_end_ : now + node.backoff;
+    node.retry_at = rests ? requested_lease_end_ : now + node.backoff;
   }
 
   /// Evaluates the operations and events so far.
   void advance(Time now) {
     next_advance_at_ = never;
     if (phase_ == Phase::acquiring) advance_acquisition(now);
-    if (phase_ == Phase::released) widen_stalled_release(now);
+    if (phase_ == Phase::released) release_everywhere_if_stalled(now);
     if (phase_ != Phase::held || now < rule_.held_until()) return;
     // The lock is lost. Keys obtained from now on would only block the next holder.
-    requested_end_ = Time::min();
+    requested_lease_end_ = Time::min();
     for (auto& node : nodes_) {
-      if (!rule_.counts(node.key)) node.abandon_key();
+      if (!rule_.counts_toward_majority(node.key)) node.abandon_key();
     }
   }
   /// Returns the time at which to call advance() again even if there is no new event.
@@ -188,7 +190,8 @@ class QuorumState : Pinned {
     if (node.is_write_pending()) return never;
     if (phase_ == Phase::held) return next_request_while_held(node);
     const bool needs_release = node.key.exists() || releases_everywhere_;
-    return phase_ == Phase::released && needs_release && !node.is_released ? node.retry_at : never;
+    return phase_ == Phase::released && needs_release && !node.has_answered_release ? node.retry_at
+                                                                                    : never;
   }
   /// Returns `never` if no request to any node is planned.
   [[nodiscard]] Time next_request_at() const {
@@ -207,7 +210,7 @@ class QuorumState : Pinned {
       return {Kind::release, std::move(abandoned), now, lease, {}, false, wakes};
     }
     if (phase_ == Phase::acquiring && waiter_.is_reading(i)) {
-      node.read_state = NodeView::Read::sent;
+      node.read_state = NodeView::ReadState::sent;
       return {Kind::read, id(), now};
     }
     auto request = make_write_request(i, now);
@@ -216,8 +219,8 @@ class QuorumState : Pinned {
     node.write_sent_at = now;
     return request;
   }
-  /// Returns whether no request is planned or in flight. That lasts until the next extend() or
-  /// release().
+  /// Returns whether no request is planned or in flight. That lasts until the next
+  /// start_extension() or start_release().
   [[nodiscard]] bool is_idle() const {
     const auto is_pending = [](const NodeView& node) { return node.is_write_pending(); };
     return next_request_at() == never && std::none_of(nodes_.begin(), nodes_.end(), is_pending);
@@ -225,38 +228,44 @@ class QuorumState : Pinned {
 
   // The results of operations.
 
-  /// Returns the result of the latest extend() or release(), or nothing if it is not known yet.
+  /// Returns the result of the latest start_extension() or start_release(), or nothing if it is not
+  /// known yet.
   ///
   /// If the lock is lost, the result is other_holder if another id has replaced one of the keys,
-  /// and gone otherwise. A key that has the id but no expiry still holds the lock. If extend()
-  /// reaches a majority only by including such keys, the result is not_expirable.
+  /// and gone otherwise. A key that has the id but no expiry still holds the lock. If
+  /// start_extension() reaches a majority only by including such keys, the result is not_expirable.
   [[nodiscard]] std::optional<ScriptResult> majority_result() const {
     if (!rule_.has_majority()) {
-      const auto was_replaced = [](const NodeView& node) { return node.was_replaced; };
-      return std::any_of(nodes_.begin(), nodes_.end(), was_replaced) ? ScriptResult::other_holder
-                                                                     : ScriptResult::gone;
+      const auto was_key_taken_by_other = [](const NodeView& node) {
+        return node.was_key_taken_by_other;
+      };
+      return std::any_of(nodes_.begin(), nodes_.end(), was_key_taken_by_other)
+                 ? ScriptResult::other_holder
+                 : ScriptResult::gone;
     }
-    const auto is_released = [](const NodeView& node) { return node.is_released; };
-    if (releases_everywhere_ && is_majority(is_released)) return ScriptResult::ok;
-    if (rule_.unbroken_until() < operation_began_at_) return std::nullopt;
+    const auto has_answered_release = [](const NodeView& node) {
+      return node.has_answered_release;
+    };
+    if (releases_everywhere_ && is_majority(has_answered_release)) return ScriptResult::ok;
+    if (rule_.held_without_gap_until() < operation_began_at_) return std::nullopt;
     const auto is_extended = [this](const NodeView& node) {
-      return rule_.counts(node.key) && node.key.confirmed_at() >= operation_began_at_ &&
-             node.last_result == ScriptResult::ok;
+      return rule_.counts_toward_majority(node.key) &&
+             node.key.confirmed_at() >= operation_began_at_ && node.last_result == ScriptResult::ok;
     };
     return phase_ == Phase::released || is_majority(is_extended) ? ScriptResult::ok
                                                                  : ScriptResult::not_expirable;
   }
-  /// Returns whether the latest extend() or release() can be confirmed by a majority of the keys
-  /// only by retrying nodes that have failed.
+  /// Returns whether the latest start_extension() or start_release() can be confirmed by a majority
+  /// of the keys only by retrying nodes that have failed.
   [[nodiscard]] bool needs_failed_nodes() const {
     return !is_majority([this](const NodeView& node) {
       const bool may_reply = node.is_write_pending() || (node.reachability != Reachability::down &&
                                                          node.backoff <= NodeView::min_backoff);
-      return rule_.counts(node.key) &&
+      return rule_.counts_toward_majority(node.key) &&
              (node.key.confirmed_at() >= operation_began_at_ || may_reply);
     });
   }
-  /// Returns how long the lock is guaranteed to be held, counted from the latest extend().
+  /// Returns how long the lock is guaranteed to be held, counted from the latest start_extension().
   [[nodiscard]] milliseconds certain_duration() const {
     return std::chrono::duration_cast<milliseconds>(rule_.held_until() - operation_began_at_);
   }
@@ -266,7 +275,8 @@ class QuorumState : Pinned {
   [[nodiscard]] Time awaits_first_key_until() const {
     const auto has_key = [](const NodeView& node) { return node.key.exists(); };
     const auto first = std::find_if(nodes_.begin(), nodes_.end(), has_key);
-    return first == nodes_.end() ? Time::min() : first->lingers_until(first->write_sent_at);
+    return first == nodes_.end() ? Time::min()
+                                 : first->awaits_optional_reply_until(first->write_sent_at);
   }
   /// Returns a node that refused the SET because it already had this acquisition's id, or no_node.
   /// Such a node is the same server as another node.
@@ -290,14 +300,16 @@ class QuorumState : Pinned {
       case Result::gave_up: phase_ = Phase::idle; break;
       case Result::no_majority: phase_ = Phase::no_majority; break;
       case Result::lease_too_short: phase_ = Phase::lease_too_short; break;
-      case Result::ready: phase_ = rule_.try_acquire(now) ? Phase::held : Phase::no_majority; break;
+      case Result::vote_won:
+        phase_ = rule_.try_acquire(now) ? Phase::held : Phase::no_majority;
+        break;
     }
     if (phase_ != Phase::held) return;
     operation_began_at_ = Time::min();
-    requested_end_ = rule_.held_until();
+    requested_lease_end_ = rule_.held_until();
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
       abandon_pending_write(i);  // the caller is about to return its connections to the pool
-      nodes_[i].retry_at = now + join_delay();  // many locks are released before that
+      nodes_[i].retry_at = now + missing_node_join_delay();  // many locks are released before that
       nodes_[i].backoff = {};
       nodes_[i].reachability = Reachability::open;
     }
@@ -305,7 +317,7 @@ class QuorumState : Pinned {
   /// Sends the release to the nodes without the key too, if the keys that count cannot confirm it
   /// soon. That happens if the lock was held on a bare majority, of which one node has failed. The
   /// replies of any majority then show that the lock is free.
-  void widen_stalled_release(Time now) {
+  void release_everywhere_if_stalled(Time now) {
     if (releases_everywhere_ || majority_result()) return;
     const auto widen_at = operation_began_at_ + timing::longest_hand_off;
     releases_everywhere_ = now >= widen_at || needs_failed_nodes();
@@ -317,10 +329,10 @@ class QuorumState : Pinned {
     if (phase_ == Phase::released)
       return {Kind::release, key.exists() ? key.id() : id(), now, key.requested_lease()};
     const bool is_held = phase_ == Phase::held;
-    const auto lease = is_held ? lease_while_held(nodes_[i], now) : lease_;
+    const auto lease = is_held ? lease_to_request_while_held(nodes_[i], now) : lease_;
     const bool asks_holder = is_held || waiter_.was_contended();
     if (key.exists()) return {Kind::extend, key.id(), now, lease, {}, asks_holder};
-    auto set_id = id_.for_set_after(key.id());
+    auto set_id = id_.id_for_next_set(key.id());
     if (!waiter_.is_blpop_due(i))
       return {Kind::take, std::move(set_id), now, lease, {}, asks_holder};
     const auto timeout = waiter_.blpop_timeout(now);
@@ -330,7 +342,7 @@ class QuorumState : Pinned {
   /// still run. A SET is undone by releasing its id.
   void abandon_pending_write(std::size_t i) {
     auto& node = nodes_[i];
-    if (node.key.pending_write() == Kind::release) node.may_be_released = true;
+    if (node.key.pending_write() == Kind::release) node.has_unanswered_release = true;
     if (node.is_set_pending()) {
       node.may_have_abandoned_id = true;
       node.abandon_key();
@@ -343,27 +355,29 @@ class QuorumState : Pinned {
   }
 
   [[nodiscard]] Time next_request_while_held(const NodeView& node) const {
-    if (node.retry_at >= requested_end_) return never;
+    if (node.retry_at >= requested_lease_end_) return never;
     if (!node.key.exists() || node.key.is_claim() || node.key.confirmed_at() < operation_began_at_)
       return node.retry_at;
     // A key that was granted late counts only after a majority of the other keys has been confirmed
     // again. So extend this node shortly after such a grant.
     auto at = never;
     for (const auto& other : nodes_) {
-      if (other.key.exists() && !rule_.counts(other.key) &&
+      if (other.key.exists() && !rule_.counts_toward_majority(other.key) &&
           node.key.confirmed_at() <= other.key.granted_at())
-        at = std::min(at, other.key.granted_at() + join_delay());
+        at = std::min(at, other.key.granted_at() + missing_node_join_delay());
     }
-    return at < renews_until_ ? std::max(at, node.retry_at) : never;
+    return at < auto_renewal_end_ ? std::max(at, node.retry_at) : never;
   }
   /// The requests for a node that joins late neither shorten a longer lease, nor prolong a lock
   /// that is not being renewed.
-  [[nodiscard]] milliseconds lease_while_held(const NodeView& node, Time now) const {
+  [[nodiscard]] milliseconds lease_to_request_while_held(const NodeView& node, Time now) const {
     if (node.key.exists() && node.key.confirmed_at() < operation_began_at_) return extension_lease_;
-    return std::max(time_until(requested_end_, now),
-                    now < renews_until_ ? lease_ : milliseconds{1});
+    return std::max(time_until(requested_lease_end_, now),
+                    now < auto_renewal_end_ ? lease_ : milliseconds{1});
   }
-  [[nodiscard]] milliseconds join_delay() const { return std::min(lease_ / 30, milliseconds{20}); }
+  [[nodiscard]] milliseconds missing_node_join_delay() const {
+    return std::min(lease_ / 30, milliseconds{20});
+  }
 
   template <class Predicate>
   [[nodiscard]] bool is_majority(const Predicate& predicate) const {
@@ -380,13 +394,14 @@ class QuorumState : Pinned {
   Phase phase_ = Phase::idle;
   Time next_advance_at_ = never;
   std::size_t duplicate_node_ = no_node;
-  /// The time of the latest extend() or release(), or Time::min() if there is none to complete.
+  /// The time of the latest start_extension() or start_release(), or Time::min() if there is none
+  /// to complete.
   Time operation_began_at_ = Time::min();
   /// The end of the lease that was requested last, or Time::min() if the lock is lost.
-  Time requested_end_ = Time::min();
-  Time renews_until_ = Time::min();
-  milliseconds extension_lease_{};    // the lease of the latest extend()
-  bool releases_everywhere_ = false;  // see widen_stalled_release()
+  Time requested_lease_end_ = Time::min();
+  Time auto_renewal_end_ = Time::min();
+  milliseconds extension_lease_{};    // the lease of the latest start_extension()
+  bool releases_everywhere_ = false;  // see release_everywhere_if_stalled()
 };
 
 }  // namespace redis_lock::detail

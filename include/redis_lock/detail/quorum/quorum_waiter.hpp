@@ -39,7 +39,7 @@ class QuorumWaiter {
   using Kind = NodeRequest::Kind;
   enum class Result : unsigned char {
     undecided,
-    ready,  // the vote is over, and the MajorityRule may be asked for the lock
+    vote_won,  // the vote is over, and the MajorityRule may be asked for the lock
     gave_up,
     no_majority,     // too few nodes reply, or none permits BLPOP
     lease_too_short  // a majority replies too slowly for the lease to be of use
@@ -54,10 +54,10 @@ class QuorumWaiter {
   void start(const IdSource& ids, Time now, std::string_view previous_id) {
     ids_ = &ids;
     is_contended_ = had_majority_reply_ = false;
-    previous_acquisition_ = acquisition_of(previous_id);
+    previous_acquisition_ = without_set_number(previous_id);
     disagreement_ = {};
     result_ = Result::undecided;
-    restart(memory.was_contended ? Stage::reading : Stage::voting, now);
+    restart_with_new_id(memory.was_contended ? Stage::reading : Stage::voting, now);
   }
   /// Sets the deadline, whose default is `never`. A `deadline` before `now` counts as `now`. Does
   /// nothing if the old and the new deadline have both passed. After the deadline, the waiter
@@ -82,7 +82,7 @@ class QuorumWaiter {
     } else if (stage_ == Stage::voting) {
       decide_on_votes(now);
     }
-    if (queued_at() != no_node) review_queue(now);
+    if (queued_at() != no_node) recheck_queue_choice(now);
     return result_;
   }
   [[nodiscard]] Time next_decision_at() const noexcept { return next_decision_at_; }
@@ -95,7 +95,7 @@ class QuorumWaiter {
     const auto& node = nodes_[i];
     if (node.reachability == Reachability::down) return never;
     if (stage_ != Stage::voting)
-      return node.read_state == Read::due || is_blpop_due(i) ? node.retry_at : never;
+      return node.read_state == ReadState::due || is_blpop_due(i) ? node.retry_at : never;
     if (node.is_write_pending()) return never;
     if (node.key.exists())
       return node.key.is_claim() ? node.retry_at : node.key.confirmed_at() + lease_ / 3;
@@ -117,15 +117,16 @@ class QuorumWaiter {
 
   /// Returns whether `read` belongs to the present id and round, and has not been answered yet.
   [[nodiscard]] bool awaits_read(const NodeView& node, const NodeRequest& read) const noexcept {
-    return result_ == Result::undecided && node.read_state == Read::sent && read.id == id_.text();
+    return result_ == Result::undecided && node.read_state == ReadState::sent &&
+           read.id == id_.text();
   }
   void on_read_reply(NodeView& node, const NodeRequest& read, const NodeAnswer& answer, Time now) {
     if (!awaits_read(node, read)) return;
-    node.read_state = Read::received;
+    node.read_state = ReadState::received;
     // The read may find the waiter's own claim before the reply to the BLPOP has arrived.
     node.other_id = answer.holder == id_.text() ? std::string{} : answer.holder;
     node.last_result = node.other_id.empty() ? ScriptResult::gone : ScriptResult::other_holder;
-    node.other_id_expires_at = after(now, answer.left);
+    node.other_id_expires_at = after(now, answer.holder_ttl);
     is_contended_ = is_contended_ || !node.other_id.empty();
   }
   /// Call it after the MajorityRule has applied the reply.
@@ -134,7 +135,8 @@ class QuorumWaiter {
     if (!node.key.exists()) {
       is_contended_ = true;
     } else if (!node.key.is_claim()) {
-      node.late_grants = node.key.certain_until() - now > lease_ / 3 ? 0 : node.late_grants + 1;
+      node.late_grants_in_a_row =
+          node.key.certain_until() - now > lease_ / 3 ? 0 : node.late_grants_in_a_row + 1;
     }
   }
   void on_blpop_failure(NodeView& node, const NodeRequest& blpop, bool is_refusal, Time now) {
@@ -160,24 +162,26 @@ class QuorumWaiter {
 
  private:
   using Reachability = NodeView::Reachability;
-  using Read = NodeView::Read;
+  using ReadState = NodeView::ReadState;
   enum class Stage : unsigned char { reading, queued, voting };
 
   /// How many nodes are in each state, in the present round of requests. A node that has refused
   /// and is being retried counts both as taken and as expected, overdue or slow_to_connect.
   struct Tally {
-    std::size_t available = 0;  // nodes that granted the lease (voting) or are free (otherwise)
-    std::size_t taken = 0;      // nodes that have another id
-    std::size_t expected = 0;   // nodes that will reply soon
+    /// Nodes that granted the lease (voting) or are free (otherwise).
+    std::size_t granted_or_free = 0;
+    std::size_t held_by_others = 0;  // nodes that have another id
+    std::size_t replying_soon = 0;   // nodes that will reply soon
     std::size_t overdue = 0;
     std::size_t slow_to_connect = 0;
-    bool has_majority_reply = false;  // whether `available` and `taken` together are a majority
+    /// Whether `granted_or_free` and `held_by_others` together are a majority.
+    bool has_majority_reply = false;
   };
   /// A state of the nodes that is normal for a moment during a hand-off, and that the waiter acts
-  /// on only if it lasts until hand_off_end().
+  /// on only if it lasts until hand_off_grace_end().
   struct Disagreement {
-    Time since = never;  // `never` if there is no such state
-    std::string rival;   // the acquisition that seemed to hold the lock; empty if none did
+    Time first_seen_at = never;  // `never` if there is no such state
+    std::string rival;           // the acquisition that seemed to hold the lock; empty if none did
   };
 
   /// The least time that a node gets to connect, once a majority has replied.
@@ -190,7 +194,7 @@ class QuorumWaiter {
   void decide_on_reads(Time now) {
     const bool may_wait = now < deadline_;
     const auto votes = tally(now);
-    Rivals rivals{nodes_, memory.suspects};
+    Rivals rivals{nodes_, memory.minority_keys};
     had_majority_reply_ = had_majority_reply_ || votes.has_majority_reply;
     if (is_majority_unreachable(votes)) return end_without_lock(Result::no_majority);
     const auto arbiter = rivals.arbiter();
@@ -198,7 +202,7 @@ class QuorumWaiter {
     if (may_wait) {
       // A waiter that cannot use the arbiter gets its claim on a later node. It would starve if a
       // nearer caller took the other nodes each time.
-      if (votes.available >= majority() && !rivals.has_key(arbiter) &&
+      if (votes.granted_or_free >= majority_size() && !rivals.rival_has_key(arbiter) &&
           !rivals.have_fresh_claim(now))
         return begin_round(Stage::voting, now);
       if (votes.has_majority_reply && rivals.can_choose_queue()) choose_queue(rivals, now);
@@ -206,9 +210,10 @@ class QuorumWaiter {
     }
     // A single try does not queue. It only leaves the lock to a waiter whose turn has just come.
     if (rivals.have_fresh_claim(now)) return give_up();
-    const auto free = votes.available + rivals.count_keys_of(previous_acquisition_);
-    if (free >= majority()) return begin_round(Stage::voting, now);
-    if (votes.has_majority_reply && free + votes.expected + votes.overdue < majority()) give_up();
+    const auto free = votes.granted_or_free + rivals.count_keys_of(previous_acquisition_);
+    if (free >= majority_size()) return begin_round(Stage::voting, now);
+    if (votes.has_majority_reply && free + votes.replying_soon + votes.overdue < majority_size())
+      give_up();
   }
 
   // Stage::voting:
@@ -218,18 +223,20 @@ class QuorumWaiter {
   /// gives up if the deadline has passed. Does nothing while missing replies can change the result.
   void decide_on_votes(Time now) {
     const bool may_wait = now < deadline_;
-    Rivals rivals{nodes_, memory.suspects};
+    Rivals rivals{nodes_, memory.minority_keys};
     const auto arbiter = rivals.arbiter();
     const bool has_arbiter = arbiter != no_node && nodes_[arbiter].key.exists();
-    const bool has_won =
-        count([&](const auto& node) { return has_usable_grant(node, now); }) >= majority();
-    const bool yields = may_wait && rivals.has_key(arbiter);
+    const bool has_won = count_nodes_where([&](const auto& node) {
+                           return has_usable_grant(node, now);
+                         }) >= majority_size();
+    const bool yields = may_wait && rivals.rival_has_key(arbiter);
     if (!may_wait) retry_after_own_release();
-    if (may_wait && has_turn_ && has_arbiter && !has_won) retry_during_hand_off(now);
+    if (may_wait && is_voting_after_claim_ && has_arbiter && !has_won) retry_during_hand_off(now);
 
     const auto votes = tally(now);
     had_majority_reply_ = had_majority_reply_ || votes.has_majority_reply;
-    if (count([](const NodeView& node) { return node.late_grants > 2; }) >= majority())
+    if (count_nodes_where([](const NodeView& node) { return node.late_grants_in_a_row > 2; }) >=
+        majority_size())
       return end_without_lock(Result::lease_too_short);
     if (is_majority_unreachable(votes)) return end_without_lock(Result::no_majority);
     // The first vote does not read the holder's id. If a majority has refused, release the granted
@@ -237,19 +244,21 @@ class QuorumWaiter {
     const auto has_refused = [](const NodeView& node) {
       return node.last_result && is_lost(*node.last_result);
     };
-    if (may_wait && !has_turn_ && !votes.has_majority_reply && count(has_refused) >= majority())
-      return restart(Stage::reading, now);
+    if (may_wait && !is_voting_after_claim_ && !votes.has_majority_reply &&
+        count_nodes_where(has_refused) >= majority_size())
+      return restart_with_new_id(Stage::reading, now);
     if (may_wait && !is_arbiter_known(arbiter, now)) return;
     if (has_won && !yields) return finish_vote(now);
     if (!votes.has_majority_reply) return;
     // Waiters that have a part of the nodes each must not wait for a node that hangs.
     const bool may_win =
-        votes.available + votes.expected + (may_wait ? 0 : votes.overdue) >= majority();
+        votes.granted_or_free + votes.replying_soon + (may_wait ? 0 : votes.overdue) >=
+        majority_size();
     if (may_win && !yields) return;
     if (!may_wait) return give_up();
     if (rivals.can_choose_queue()) choose_queue(rivals, now);
   }
-  /// Sets Result::ready, unless nearby nodes that have not replied yet are worth a brief wait.
+  /// Sets Result::vote_won, unless nearby nodes that have not replied yet are worth a brief wait.
   void finish_vote(Time now) {
     majority_granted_at_ = std::min(majority_granted_at_, now);
     next_decision_at_ = Time::min();
@@ -257,12 +266,12 @@ class QuorumWaiter {
       const bool is_connecting =
           node.reachability == Reachability::connecting ||
           (node.is_newly_connected && node.is_write_pending() && node.is_responsive());
-      const auto until = is_connecting ? connections_due_by(majority_granted_at_)
-                                       : node.lingers_until(majority_granted_at_);
+      const auto until = is_connecting ? connect_deadline_after(majority_granted_at_)
+                                       : node.awaits_optional_reply_until(majority_granted_at_);
       next_decision_at_ = std::max(next_decision_at_, until);
     }
     if (now < next_decision_at_) return;
-    result_ = Result::ready;
+    result_ = Result::vote_won;
     memory.was_contended = is_contended_;
   }
   /// Retries the nodes that still have the previous id of this lock object: a single try can
@@ -270,7 +279,7 @@ class QuorumWaiter {
   void retry_after_own_release() {
     for (auto& node : nodes_) {
       const bool is_own =
-          !node.other_id.empty() && acquisition_of(node.other_id) == previous_acquisition_;
+          !node.other_id.empty() && without_set_number(node.other_id) == previous_acquisition_;
       if (is_own && node.backoff < milliseconds{100}) node.must_retry_set = true;
     }
   }
@@ -280,7 +289,7 @@ class QuorumWaiter {
   void retry_during_hand_off(Time now) {
     for (auto& node : nodes_) {
       if (node.other_id.empty() || node.must_retry_set || node.is_write_pending()) continue;
-      disagreement_.since = std::min(disagreement_.since, now);
+      disagreement_.first_seen_at = std::min(disagreement_.first_seen_at, now);
       if (has_outlasted_hand_off(now)) return;
       node.must_retry_set = true;
       node.retry_at = next_try_at(now);
@@ -293,24 +302,24 @@ class QuorumWaiter {
   /// arbiter, the lock is usually changing hands: the waiter then reads the nodes again, until it
   /// knows where the queue is.
   void choose_queue(Rivals& rivals, Time now) {
-    rivals.update_suspects(round_began_at_, now);
+    rivals.update_minority_keys(round_began_at_, now);
     const auto arbiter = rivals.arbiter();
     // Other waiters queue at the first node that works, so its connection is worth waiting for.
     for (std::size_t i = 0; i < nodes_.size() && i < arbiter; ++i) {
       if (nodes_[i].connects_soon()) return;
     }
-    auto node = rivals.queue_node();
+    auto node = rivals.node_to_queue_at();
     const bool all_refuse_blpop = node == no_node && arbiter == no_node;
     if (all_refuse_blpop) return end_without_lock(Result::no_majority);
     if (node == no_node) node = arbiter;
     if (node != arbiter) {
-      const auto rival = acquisition_of(nodes_[node].other_id);
-      disagreement_.since = std::min(disagreement_.since, now);
+      const auto rival = without_set_number(nodes_[node].other_id);
+      disagreement_.first_seen_at = std::min(disagreement_.first_seen_at, now);
       if (disagreement_.rival.empty()) disagreement_.rival = rival;
       if (disagreement_.rival != rival) {  // the lock changes hands, so the first queue moves
-        node = rivals.first_node_with_key();
+        node = rivals.first_node_with_rival();
       } else if (!has_outlasted_hand_off(now)) {
-        return restart(Stage::reading, next_try_at(now));
+        return restart_with_new_id(Stage::reading, next_try_at(now));
       }
     }
     queue_at(node, now);
@@ -341,54 +350,58 @@ class QuorumWaiter {
   }
   void on_blpop_ended(const NodeRequest& wait, Time now) {
     has_blpop_ended_ = true;
-    instant_wakeups_ = now - wait.sent > NodeView::min_backoff ? 0 : instant_wakeups_ + 1;
+    instant_wakeups_in_a_row_ =
+        now - wait.sent > NodeView::min_backoff ? 0 : instant_wakeups_in_a_row_ + 1;
   }
   /// Votes if a claim was granted. Otherwise reads the nodes again, or gives up if the deadline has
   /// passed.
   void leave_queue(Time now) {
     disagreement_ = {};
     if (now >= deadline_) next_decision_at_ = never;
-    has_turn_ = nodes_[queue_node_].key.exists();
-    if (has_turn_) return begin_round(Stage::voting, now);
-    // If the wait has timed out on a node with a suspect, that key may be a leftover while the lock
-    // is free. So the waiter votes once before it gives up.
+    is_voting_after_claim_ = nodes_[queue_node_].key.exists();
+    if (is_voting_after_claim_) return begin_round(Stage::voting, now);
+    // If the wait has timed out on a node with a minority key, that key may be a leftover while the
+    // lock is free. So the waiter votes once before it gives up.
     const bool is_over = now >= deadline_;
-    if (is_over && !(has_blpop_ended_ && Rivals{nodes_, memory.suspects}.is_suspect(queue_node_)))
+    if (is_over &&
+        !(has_blpop_ended_ && Rivals{nodes_, memory.minority_keys}.is_minority_key(queue_node_)))
       return give_up();
     // BLPOPs that end immediately must not become a busy loop, whatever the node replies.
-    const milliseconds pause{instant_wakeups_ < 3 ? 0U : 1U << std::min(instant_wakeups_ - 3, 8U)};
-    restart(is_over ? Stage::voting : Stage::reading, is_over ? now : now + pause);
+    const milliseconds pause{
+        instant_wakeups_in_a_row_ < 3 ? 0U : 1U << std::min(instant_wakeups_in_a_row_ - 3, 8U)};
+    restart_with_new_id(is_over ? Stage::voting : Stage::reading, is_over ? now : now + pause);
   }
   /// Reads all nodes once per probe interval. Leaves the queue if the reads show that the lock is
   /// free, or that its release will wake the waiters of another node.
-  void review_queue(Time now) {
+  void recheck_queue_choice(Time now) {
     if (now >= deadline_) return;
     if (now >= next_round_at_) {
       begin_round(Stage::queued, now);
       next_round_at_ = now + timing::probe_interval;
     }
     const auto votes = tally(now);
-    Rivals rivals{nodes_, memory.suspects};
+    Rivals rivals{nodes_, memory.minority_keys};
     if (is_majority_unreachable(votes)) return end_without_lock(Result::no_majority);
     if (votes.has_majority_reply && nodes_[queue_node_].is_holder_known() &&
         rivals.can_choose_queue()) {
-      next_round_at_ = std::min(next_round_at_, rivals.update_suspects(round_began_at_, now));
-      const bool is_free = votes.available >= majority() && !rivals.has_key(rivals.arbiter());
-      const auto node = is_free ? no_node : rivals.queue_node();
+      next_round_at_ = std::min(next_round_at_, rivals.update_minority_keys(round_began_at_, now));
+      const bool is_free =
+          votes.granted_or_free >= majority_size() && !rivals.rival_has_key(rivals.arbiter());
+      const auto node = is_free ? no_node : rivals.node_to_queue_at();
       const auto rival =
-          node == no_node ? std::string_view{} : acquisition_of(nodes_[node].other_id);
+          node == no_node ? std::string_view{} : without_set_number(nodes_[node].other_id);
       if (node == queue_node_ || (node == no_node && !is_free)) {
         disagreement_ = {};
-      } else if (disagreement_.since == never || disagreement_.rival != rival) {
+      } else if (disagreement_.first_seen_at == never || disagreement_.rival != rival) {
         disagreement_ = {now, std::string{rival}};
-        next_round_at_ = std::min(next_round_at_, hand_off_end());
+        next_round_at_ = std::min(next_round_at_, hand_off_grace_end());
       }
       if (node < queue_node_ || rivals.is_leftover(queue_node_) ||
           has_outlasted_hand_off(round_began_at_)) {
         if (node != no_node && node != queue_node_) queue_at(node, now);
         if (is_free) {
           disagreement_ = {};
-          return restart(Stage::voting, now);
+          return restart_with_new_id(Stage::voting, now);
         }
       }
     }
@@ -404,12 +417,12 @@ class QuorumWaiter {
   void begin_round(Stage stage, Time at) {
     stage_ = stage;
     round_began_at_ = at;
-    connect_by_ = never;
+    connect_deadline_ = never;
     for (auto& node : nodes_) {
       if (!node.key.exists()) node.last_result.reset();
       node.other_id.clear();
       if (at >= node.blpop_failed_at + timing::probe_interval) node.refuses_blpop = false;
-      node.read_state = stage == Stage::voting ? Read::none : Read::due;
+      node.read_state = stage == Stage::voting ? ReadState::none : ReadState::due;
       node.retry_at = at;
       node.backoff = {};
       node.reachability = Reachability::open;
@@ -419,16 +432,16 @@ class QuorumWaiter {
   /// released counts as free, and the waiter has to read a node that it knows nothing about.
   void abandon_all_keys(bool wakes_next_waiter = true) {
     for (auto& node : nodes_) {
-      node.read_state = node.is_holder_known() ? Read::received : Read::due;
+      node.read_state = node.is_holder_known() ? ReadState::received : ReadState::due;
       node.abandon_key(wakes_next_waiter);
-      node.was_replaced = node.may_have_abandoned_id = false;
-      node.late_grants = 0;
+      node.was_key_taken_by_other = node.may_have_abandoned_id = false;
+      node.late_grants_in_a_row = 0;
     }
-    id_.replace_from(*ids_);
-    has_turn_ = false;
+    id_.regenerate(*ids_);
+    is_voting_after_claim_ = false;
     majority_granted_at_ = never;
   }
-  void restart(Stage stage, Time at) {
+  void restart_with_new_id(Stage stage, Time at) {
     abandon_all_keys();
     begin_round(stage, at);
   }
@@ -440,15 +453,15 @@ class QuorumWaiter {
 
   // The state of the present round:
 
-  [[nodiscard]] std::size_t majority() const noexcept { return majority_of(nodes_.size()); }
+  [[nodiscard]] std::size_t majority_size() const noexcept { return majority_of(nodes_.size()); }
   template <class Predicate>
-  [[nodiscard]] std::size_t count(const Predicate& predicate) const {
+  [[nodiscard]] std::size_t count_nodes_where(const Predicate& predicate) const {
     return static_cast<std::size_t>(std::count_if(nodes_.begin(), nodes_.end(), predicate));
   }
   /// Returns whether `node` has granted the full lease, and more than a third of it remains. After
   /// two late grants in a row, any remainder is accepted.
   [[nodiscard]] bool has_usable_grant(const NodeView& node, Time now) const {
-    const auto least = node.late_grants > 1 ? milliseconds{} : lease_ / 3;
+    const auto least = node.late_grants_in_a_row > 1 ? milliseconds{} : lease_ / 3;
     return node.key.exists() && !node.key.is_claim() && node.key.certain_until() - now > least;
   }
   /// Returns whether the node still has to reply in this round, or to extend the waiter's key.
@@ -459,27 +472,27 @@ class QuorumWaiter {
     Tally tally;
     for (const auto& node : nodes_) {
       if (!node.other_id.empty()) {
-        ++tally.taken;
+        ++tally.held_by_others;
       } else if (!is_undecided(node, now)) {
-        ++tally.available;
+        ++tally.granted_or_free;
       }
       if (!is_undecided(node, now) && !node.must_retry_set &&
           node.key.pending_write() != Kind::take)
         continue;
       if (node.is_expected_soon()) {
-        ++tally.expected;
+        ++tally.replying_soon;
       } else if (node.reachability != Reachability::down) {
         ++(node.reachability == Reachability::slow ? tally.slow_to_connect : tally.overdue);
       }
     }
-    tally.has_majority_reply = tally.available + tally.taken >= majority();
+    tally.has_majority_reply = tally.granted_or_free + tally.held_by_others >= majority_size();
     return tally;
   }
   /// Returns false while any reply is outstanding, even if a majority is already impossible,
   /// because the acquisition's error message lists the reply of each node.
   [[nodiscard]] bool is_majority_unreachable(const Tally& tally) const noexcept {
-    return tally.expected + tally.overdue == 0 &&
-           tally.available + tally.taken + tally.slow_to_connect < majority();
+    return tally.replying_soon + tally.overdue == 0 &&
+           tally.granted_or_free + tally.held_by_others + tally.slow_to_connect < majority_size();
   }
   /// Returns false while a reply of `arbiter`, or of an earlier node, may soon change the choice.
   [[nodiscard]] bool is_arbiter_known(std::size_t arbiter, Time now) const {
@@ -490,19 +503,19 @@ class QuorumWaiter {
   }
   /// Returns the end of the wait for nodes that are still connecting, if a majority had replied at
   /// `majority_at`. Those nodes get as long again as the majority has needed.
-  [[nodiscard]] Time connections_due_by(Time majority_at) const {
+  [[nodiscard]] Time connect_deadline_after(Time majority_at) const {
     return majority_at +
            std::max<Time::duration>(min_wait_to_connect, majority_at - round_began_at_);
   }
-  /// Stops waiting for the nodes that are still connecting at connections_due_by(). A frozen node
-  /// accepts a connection, and fails only after a timeout. A waiter that awaited that timeout would
-  /// not notice a release in the meantime.
+  /// Stops waiting for the nodes that are still connecting at connect_deadline_after(). A frozen
+  /// node accepts a connection, and fails only after a timeout. A waiter that awaited that timeout
+  /// would not notice a release in the meantime.
   void mark_overdue_connections(Time now) {
     for (auto& node : nodes_) {
       if (!node.connects_soon() || !tally(now).has_majority_reply) continue;
-      connect_by_ = std::min(connect_by_, connections_due_by(now));
-      node.is_overdue = now >= connect_by_;
-      if (!node.is_overdue) next_decision_at_ = std::min(next_decision_at_, connect_by_);
+      connect_deadline_ = std::min(connect_deadline_, connect_deadline_after(now));
+      node.is_overdue = now >= connect_deadline_;
+      if (!node.is_overdue) next_decision_at_ = std::min(next_decision_at_, connect_deadline_);
     }
   }
 
@@ -511,13 +524,14 @@ class QuorumWaiter {
   /// Returns the time from which a hand-off no longer explains disagreement_, or `never` if the
   /// nodes agree. The limit of a tenth of the lease lets a holder set its key on a missing node
   /// well before its lease ends.
-  [[nodiscard]] Time hand_off_end() const {
-    return after(disagreement_.since, std::min(timing::longest_hand_off, lease_ / 10));
+  [[nodiscard]] Time hand_off_grace_end() const {
+    return after(disagreement_.first_seen_at, std::min(timing::longest_hand_off, lease_ / 10));
   }
-  [[nodiscard]] bool has_outlasted_hand_off(Time now) const { return hand_off_end() <= now; }
+  [[nodiscard]] bool has_outlasted_hand_off(Time now) const { return hand_off_grace_end() <= now; }
   /// Returns when to ask the nodes again. The longer they have disagreed, the longer the pause.
   [[nodiscard]] Time next_try_at(Time now) const {
-    return std::min({deadline_, hand_off_end(), now + (now - disagreement_.since) / 2});
+    return std::min(
+        {deadline_, hand_off_grace_end(), now + (now - disagreement_.first_seen_at) / 2});
   }
 
   std::vector<NodeView>& nodes_;
@@ -534,14 +548,14 @@ class QuorumWaiter {
   Disagreement disagreement_;
 
   Time round_began_at_{};
-  Time connect_by_ = never;           // when a node that is still connecting becomes overdue
-  Time majority_granted_at_ = never;  // `never` until the present vote has a majority
-  bool has_turn_ = false;             // whether the present vote follows a claim
+  Time connect_deadline_ = never;       // when a node that is still connecting becomes overdue
+  Time majority_granted_at_ = never;    // `never` until the present vote has a majority
+  bool is_voting_after_claim_ = false;  // whether the present vote follows a claim
 
   std::size_t queue_node_ = no_node;  // the node at which the waiter last queued
   Time next_round_at_ = never;        // when a queued waiter reads all nodes again
   bool has_blpop_ended_ = false;
-  unsigned instant_wakeups_ = 0;  // consecutive BLPOPs that ended immediately
+  unsigned instant_wakeups_in_a_row_ = 0;  // consecutive BLPOPs that ended immediately
 };
 
 }  // namespace redis_lock::detail
