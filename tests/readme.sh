@@ -83,7 +83,7 @@ paste_block README.md 4
 expect_report
 
 paste "cd ~/redis_lock"
-paste_block docs/install.md 2
+paste_block docs/install.md 3
 paste "redis-lock run nightly-report -- echo 'run by redis-lock'"
 
 paste "xargs rm <build/install/install_manifest_dev.txt"
