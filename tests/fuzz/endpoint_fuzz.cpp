@@ -1,5 +1,5 @@
-// Endpoint::parse on arbitrary bytes: it returns an Endpoint, or throws std::invalid_argument, whose text
-// shows no password.
+// Endpoint::parse on arbitrary bytes: it returns an Endpoint, or throws std::invalid_argument,
+// whose text shows no password.
 
 #include <cstddef>
 #include <cstdint>
@@ -127,7 +127,7 @@ void check_is_hidden(std::string_view uri, std::string_view hidden, std::size_t 
   const auto hidden_at = [&](std::size_t at) {
     return parse(std::string{uri}.insert(at, hidden)).complaint.find(hidden) == std::string::npos;
   };
-  uri = redis_lock::detail::unwrapped(uri);
+  uri = redis_lock::detail::without_blanks_and_quotes(uri);
   if (uri.find(hidden) != uri.npos) return;
   const auto user = uri.rfind('@');
   if (user != uri.npos) {

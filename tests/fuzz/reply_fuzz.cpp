@@ -1,9 +1,9 @@
-// The library against a server that answers whatever it likes: errors, other types, nested arrays, huge
-// lengths, half replies; and then hangs up, or says no more. Nothing but Failure or Error comes out, in time,
-// and without the password.
+// The library against a server that answers whatever it likes: errors, other types, nested arrays,
+// huge lengths, half replies; and then hangs up, or says no more. Nothing but Failure or Error
+// comes out, in time, and without the password.
 //
-// The first byte of an input says what is asked of the library (see conversations); the rest is what the
-// server says, whatever it is asked: see ScriptedServer.
+// The first byte of an input says what is asked of the library (see conversations); the rest is
+// what the server says, whatever it is asked: see ScriptedServer.
 
 #include <array>
 #include <chrono>
@@ -90,7 +90,7 @@ Context context_of(const ScriptedServer& server) {
 
 /// What the owner of a borrowed connection counts on.
 void check_returned(const redisContext& context) {
-  check(context.err != 0 || !has_more(context),
+  check(context.err != 0 || !has_unparsed_bytes(context),
         "a borrowed connection has no unread replies, or has failed");
 }
 
@@ -100,15 +100,15 @@ struct Link {
   [[nodiscard]] ServerCapabilities& capabilities() const { return connection.capabilities(); }
   [[nodiscard]] static bool take_was_redirected() { return false; }
   static void set_progress(redis_lock::detail::Progress) {}
-  [[nodiscard]] static bool must_undo() { return false; }
-  void reuse(Replies&&) const {}
+  [[nodiscard]] static bool needs_undo() { return false; }
+  void recycle_reply_buffer(Replies&&) const {}
   [[nodiscard]] Replies exchange(const Commands& commands, milliseconds wait = 0ms) const {
     FakeClock::time += wait;
     return connection.exchange(commands);
   }
   static void pause(milliseconds time) { FakeClock::time += time; }
   [[nodiscard]] static bool cancelled() { return false; }
-  [[nodiscard]] static bool cancelled_late() { return false; }
+  [[nodiscard]] static bool is_slow_to_cancel() { return false; }
   static void record_round_trip(Time) {}
 };
 
@@ -278,8 +278,9 @@ void fuzz(char which, std::string_view words) {
 extern "C" {
 const char* __asan_default_options();  // NOLINT: the name is the sanitizer's
 
-/// hiredis allocates an array of the length that the server tells it (hiredis 0.14 of any, 1.x of up to 2^32
-/// elements). That fails here, as it would somewhere; operator new still ends the program.
+/// hiredis allocates an array of the length that the server tells it (hiredis 0.14 of any, 1.x of
+/// up to 2^32 elements). That fails here, as it would somewhere; operator new still ends the
+/// program.
 const char* __asan_default_options() {  // NOLINT
   return "allocator_may_return_null=1:max_allocation_size_mb=24";
 }

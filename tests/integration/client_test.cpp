@@ -220,7 +220,7 @@ class Idle : public ::testing::Test {
   static void use(detail::OperationRunner& runner, int how_many) {
     if (how_many == 0) return;
     (void)runner.perform(detail::OperationLimits{1s}, [&](detail::Connection& connection) {
-      auto reply = detail::ask(connection, detail::Commands{}.add({"GET", "lock:a"}));
+      auto reply = detail::send_command(connection, detail::Commands{}.add({"GET", "lock:a"}));
       use(runner, how_many - 1);
       return reply;
     });

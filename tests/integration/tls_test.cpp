@@ -47,7 +47,8 @@ TEST_F(OverTls, CheckingForAPendingReplyDoesNotBlock) {
   const auto target =
       std::make_shared<const detail::ReleaseTarget>(detail::ReleaseTarget{keys, "id", "1000"});
   server.pause();
-  connection->defer(std::make_unique<detail::PendingRelease>(target, detail::never));
+  connection->send_deferred_release(
+      std::make_unique<detail::PendingRelease>(target, detail::never));
   EXPECT_NO_THROW(connection->receive_pending()) << "a read that blocks ends with a timeout";
   server.resume();
 }

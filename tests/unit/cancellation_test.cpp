@@ -34,7 +34,7 @@ TEST(Cancellation, EndsASleep) {
 
 /// Waits for a byte as the library does. Returns whether there is one.
 bool is_told(const SocketPair& sockets, Cancellation& cancellation) {
-  return is_ready(sockets.ours(), POLLIN, Time::clock::now() + 1h, &cancellation);
+  return wait_until_ready(sockets.ours(), POLLIN, Time::clock::now() + 1h, &cancellation);
 }
 
 TEST(Cancellation, EndsAWaitForASocketWithoutClosingIt) {

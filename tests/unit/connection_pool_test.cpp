@@ -44,7 +44,7 @@ class PoolRules : public ::testing::Test {
   void reserve_and_wait() {
     pool.give_back(open_working());
     waiting = open_working();
-    (void)waiting->begin_to_wait(Time::clock::now(), 1h, never);
+    (void)waiting->begin_reply_wait(Time::clock::now(), 1h, never);
   }
   [[nodiscard]] bool has_idle(Choice choice) {
     auto connection = pool.take(0, choice);
@@ -60,7 +60,7 @@ class PoolRules : public ::testing::Test {
   /// Lets a request on `connection` time out, as if it had been sent `age` ago.
   void time_out(Owned connection, Time::duration age) {
     (void)connection->begin_exchange(ping, Time::clock::now() - age);
-    fail(std::move(connection), no_reply());
+    fail(std::move(connection), reply_timeout_failure());
   }
   [[nodiscard]] static Failure refusal(const char* text) {
     return {redis_lock::errc::server_error, text, Failure::Kind::transient};
@@ -93,7 +93,7 @@ TEST_F(PoolRules, TheReservedConnectionIsOnlyForJobsAndHolders) {
 
 TEST_F(PoolRules, AWaitAsksForAConnectionIfNoneCanBeReserved) {
   waiting = open_working();
-  (void)waiting->begin_to_wait(Time::clock::now(), 1h, never);
+  (void)waiting->begin_reply_wait(Time::clock::now(), 1h, never);
   EXPECT_EQ(requests_to_open, 1);
 }
 
@@ -198,7 +198,7 @@ TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
         std::make_shared<const ReleaseTarget>(ReleaseTarget{keys, "id", "1000"}), never);
   };
   auto connection = open_working();
-  connection->defer(release());
+  connection->send_deferred_release(release());
   sockets.back().peer_sends("-TRYAGAIN\r\n");
   connection->drain_by(never);
   pool.give_back(std::move(connection));
@@ -206,7 +206,7 @@ TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
 
   connection = pool.take(0, Choice::unreserved);
   ASSERT_TRUE(connection) << "a refusal does not close the connection";
-  connection->defer(release());
+  connection->send_deferred_release(release());
   pool.give_back(std::move(connection));
   sockets.back().peer_closes();
   EXPECT_TRUE(eventually([&] { return (void)pool.maintain(), resent.first() != nullptr; }));

@@ -66,10 +66,10 @@ TEST(AnError, IsASystemErrorWithCodeAndMessage) {
   EXPECT_THAT(error.what(), HasSubstr(make_error_code(errc::server_error).message()));
 }
 
-/// What servers say, in their own words, by what is to come of it. Kept apart from the table in the library, so that a change
-/// of that one is a change of two places.
-const std::vector<std::pair<Decision, std::vector<std::string>>> all_messages{
-    {Decision::transient,
+/// What servers say, in their own words, by what is to come of it. Kept apart from the table in the
+/// library, so that a change of that one is a change of two places.
+const std::vector<std::pair<ErrorClass, std::vector<std::string>>> all_messages{
+    {ErrorClass::transient,
      {"LOADING Redis is loading",
       "BUSY Redis is busy running a script.",
       "ERR max number of clients reached",
@@ -91,19 +91,19 @@ const std::vector<std::pair<Decision, std::vector<std::string>>> all_messages{
       "ERR Can not execute the command on a stale replica",
       "Lua script attempted to execute a write command while the cluster is down and readonly",
       "Lua script attempted to execute a command while the cluster is down"}},
-    {Decision::credentials,
+    {ErrorClass::credentials,
      {"NOAUTH Authentication required.", "WRONGPASS invalid username-password pair",
       "ERR operation not permitted", "ERR invalid password",
       "ERR Client sent AUTH, but no password is set.",
       "ERR AUTH <password> called without any password configured for",
       "ERR Protocol error: unauthenticated bulk length"}},
-    {Decision::final,
+    {ErrorClass::final,
      {"MISCONF Redis is unable to persist to disk.", "OOM command not allowed",
       "DENIED Redis is running in protected mode", "NOPERM this user has no permissions",
       "ERR unknown command 'EVALSHA'", "ERR unknown subcommand 'SLOTS'.",
       "NOPROTO unsupported protocol", "WRONGTYPE Operation against a key",
       "ERR Protocol error: invalid multibulk length"}},
-    {Decision::final,
+    {ErrorClass::final,
      {"EXECABORT Transaction discarded", "BUSYKEY Target key name exists.",
       "NOSCRIPT No matching script.", "MOVED 3999 127.0.0.1:6381", "ASK 3999 127.0.0.1:6381",
       "CROSSSLOT Keys don't hash", "UNKILLABLE Sorry", "NOTBUSY No scripts in execution",
@@ -128,20 +128,20 @@ std::vector<std::string> wrapped(const std::string& words) {
 TEST(Failures, AreDecidedByTheWordsOfTheServer) {
   for (const auto& [decision, all] : all_messages) {
     for (const auto& words : all) {
-      EXPECT_EQ(decision_on(words), decision) << words;
-      for (const auto& text : wrapped(words)) EXPECT_EQ(decision_on(text), decision) << text;
+      EXPECT_EQ(classify_error(words), decision) << words;
+      for (const auto& text : wrapped(words)) EXPECT_EQ(classify_error(text), decision) << text;
 
       const auto failure = failure_of(error(words));
       EXPECT_THAT(failure.what(), StartsWith(words));
-      EXPECT_EQ(failure.code(), decision == Decision::credentials ? errc::authentication_failed
-                                                                  : errc::server_error);
-      EXPECT_EQ(failure.is_transient(), decision == Decision::transient) << words;
-      EXPECT_EQ(is_transient_error(error(words)), decision == Decision::transient) << words;
+      EXPECT_EQ(failure.code(), decision == ErrorClass::credentials ? errc::authentication_failed
+                                                                    : errc::server_error);
+      EXPECT_EQ(failure.is_transient(), decision == ErrorClass::transient) << words;
+      EXPECT_EQ(is_transient_error(error(words)), decision == ErrorClass::transient) << words;
       EXPECT_FALSE(is_transient_error(string(words))) << "no error";
     }
   }
   for (const std::string words : {"", "@user_script:", "ERR @user_script: 1: "})
-    EXPECT_EQ(decision_on(words), Decision::final) << words;
+    EXPECT_EQ(classify_error(words), ErrorClass::final) << words;
 }
 
 TEST(Failures, OfEveryEntryOfTheTableAreTested) {
@@ -149,7 +149,7 @@ TEST(Failures, OfEveryEntryOfTheTableAreTested) {
   for (const auto& known : known_errors) {
     EXPECT_TRUE(entries.insert(known.words).second) << known.words << " is there twice";
     const std::string words{known.words};
-    EXPECT_THAT(all_messages, Contains(Pair(known.decision, Contains(StartsWith(words)))));
+    EXPECT_THAT(all_messages, Contains(Pair(known.error_class, Contains(StartsWith(words)))));
   }
 }
 
@@ -178,7 +178,7 @@ TEST(Failures, AboutRightsAreKnownInsideScriptsToo) {
         "ERR Error running script (call to f_5c2a): @user_script:3: @user_script: 3: The user "
         "executing the script can't access at least one of the keys"}) {
     EXPECT_TRUE(is_acl_error(error(words))) << words;
-    EXPECT_EQ(decision_on(words), Decision::final) << words;
+    EXPECT_EQ(classify_error(words), ErrorClass::final) << words;
   }
   EXPECT_FALSE(is_acl_error(error("WRONGTYPE Operation against a key")));
   EXPECT_FALSE(is_acl_error(string("ACL failure in script: as a value")));

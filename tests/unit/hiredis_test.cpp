@@ -214,7 +214,7 @@ TEST_F(Receiving, FreesTheBufferAfterALargeReply) {
   EXPECT_TRUE(incoming.text == value);
   EXPECT_TRUE(take_after(""));
   EXPECT_LT(::sdsalloc(reader.buf), 1000U);
-  EXPECT_FALSE(is_busy(*context));
+  EXPECT_FALSE(has_owner_commands_in_flight(*context));
   EXPECT_TRUE(take_after("+OK\r\n"));
   EXPECT_TRUE(incoming.is_ok());
 }
@@ -258,30 +258,30 @@ TEST_F(Receiving, NothingTimesOutByTheSocketToo) {
 #endif
 
 TEST_F(IdleConnection, IsStaleOnceThePeerHasSentDataOrClosedIt) {
-  EXPECT_FALSE(is_stale(*context));
+  EXPECT_FALSE(has_input_or_end(*context));
   sockets.peer_sends("+OK\r\n");
-  EXPECT_TRUE(is_stale(*context));
+  EXPECT_TRUE(has_input_or_end(*context));
   EXPECT_TRUE(received().is_ok()) << "looking must not read";
-  EXPECT_FALSE(is_stale(*context));
+  EXPECT_FALSE(has_input_or_end(*context));
   sockets.peer_closes();
-  EXPECT_TRUE(is_stale(*context));
+  EXPECT_TRUE(has_input_or_end(*context));
 }
 
 TEST_F(IdleConnection, IsBusyWithWhatWasNotSentOrRead) {
   sockets.peer_sends("+OK\r\n+OK\r\n");
   EXPECT_TRUE(received().is_ok());
-  EXPECT_TRUE(is_busy(*context));
+  EXPECT_TRUE(has_owner_commands_in_flight(*context));
   EXPECT_TRUE(received().is_ok());
-  EXPECT_FALSE(is_busy(*context));
+  EXPECT_FALSE(has_owner_commands_in_flight(*context));
   ::redisAppendCommand(context.get(), "PING");
-  EXPECT_TRUE(is_busy(*context));
+  EXPECT_TRUE(has_owner_commands_in_flight(*context));
 }
 
 TEST_F(Poison, LeavesNoPartOfAReplyToTheOwner) {
   sockets.peer_sends("*3\r\n:1\r\n");
   {
     IncomingReply short_lived;
-    ASSERT_GT(feed(*context), 0);
+    ASSERT_GT(recv_into_reader(*context), 0);
     ASSERT_FALSE(take_reply(*context, short_lived));
   }
   sockets.peer_sends(":2\r\n:3\r\n");

@@ -49,7 +49,7 @@ TEST(Redirection, NamesSlotAndServer) {
 
 TEST(Redirection, ToAnUnknownHostFindsItByPort) {
   const auto to = [](const SlotMap& known, const std::string& text, const Address& from) {
-    return known.target(redirection_of(error(text), from).value(), from);
+    return known.redirect_target(redirection_of(error(text), from).value(), from);
   };
   const SlotMap map{array({array({integer(0), integer(1), server("a", 1), server("b", 2)}),
                            array({integer(2), integer(3), server("c", 3), server("d", 3)})}),
@@ -69,15 +69,15 @@ TEST(Redirection, ToItselfOrWithoutAPortIsUnknown) {
        {"MOVED 1 ?:7000", "ASK 1 :7000", "MOVED 1 asked:7000", "MOVED 1 ?:0", "MOVED 1 h:0"}) {
     const auto redirection = redirection_of(error(text), asked);
     ASSERT_TRUE(redirection) << text;
-    EXPECT_EQ(SlotMap{}.target(*redirection, asked), Address{}) << text;
+    EXPECT_EQ(SlotMap{}.redirect_target(*redirection, asked), Address{}) << text;
   }
 }
 
 TEST(SlotMap, KnowsNothingAtFirst) {
   SlotMap map;
-  map.move(0, {"a", 1});
+  map.set_owner(0, {"a", 1});
   EXPECT_EQ(map.owner(0), Address{});
-  EXPECT_TRUE(map.one_slot_of_each().empty());
+  EXPECT_TRUE(map.one_slot_per_master().empty());
 }
 
 TEST(SlotMap, IsReadFromTheAnswerOfAServer) {
@@ -91,13 +91,13 @@ TEST(SlotMap, IsReadFromTheAnswerOfAServer) {
   EXPECT_EQ(map.owner(16383), (Address{"asked", 3}));
   EXPECT_THAT(map.servers(), ElementsAre(Address{"a", 1}, Address{"b", 2}, Address{"asked", 3},
                                          Address{"asked", 4}));
-  EXPECT_THAT(map.one_slot_of_each(), ElementsAre(0, 7));
-  map.move(6, {"b", 2});
-  map.move(7, {"c", 5});
+  EXPECT_THAT(map.one_slot_per_master(), ElementsAre(0, 7));
+  map.set_owner(6, {"b", 2});
+  map.set_owner(7, {"c", 5});
   EXPECT_EQ(map.owner(6), (Address{"b", 2}));
   EXPECT_EQ(map.owner(7), (Address{"c", 5}));
   EXPECT_EQ(map.owner(8), (Address{"asked", 3}));
-  EXPECT_THAT(map.one_slot_of_each(), ::testing::UnorderedElementsAre(0, 6, 7, 8));
+  EXPECT_THAT(map.one_slot_per_master(), ::testing::UnorderedElementsAre(0, 6, 7, 8));
 }
 
 TEST(SlotMap, UsesTheIpAddressWithoutAHostName) {
@@ -123,8 +123,8 @@ TEST(SlotMap, OmitsServersWithoutAPort) {
   EXPECT_EQ(map.owner(2), (Address{"c", 3}));
   EXPECT_EQ(map.owner(4), Address{});
   EXPECT_THAT(map.servers(), ElementsAre(Address{"b", 2}, Address{"c", 3}));
-  EXPECT_THAT(map.one_slot_of_each(), ElementsAre(2));
-  map.move(2, {});
+  EXPECT_THAT(map.one_slot_per_master(), ElementsAre(2));
+  map.set_owner(2, {});
   EXPECT_EQ(map.owner(2), Address{});
 }
 
@@ -153,9 +153,9 @@ TEST(SlotMap, DistinguishesClustersByTheirIds) {
   const auto known = map("a", "1");
   EXPECT_EQ(known.id_of({"a", 1}), "1");
   EXPECT_EQ(known.id_of({"b", 1}), "");
-  EXPECT_EQ(known.size(), 10U);
-  EXPECT_TRUE(known.has_any_of(map("b", "1")));
-  EXPECT_FALSE(known.has_any_of(map("a", "2")));
+  EXPECT_EQ(known.owned_slot_count(), 10U);
+  EXPECT_TRUE(known.shares_node_with(map("b", "1")));
+  EXPECT_FALSE(known.shares_node_with(map("a", "2")));
 }
 
 // What sentinels say.
@@ -171,8 +171,8 @@ class SentinelVotes : public ::testing::Test {
  protected:
   void ask(const std::vector<Address>& discovery_servers = {discovery_1, discovery_2,
                                                             discovery_3}) {
-    votes.begin(discovery_servers);
-    while (votes.next()) {
+    votes.begin_round(discovery_servers);
+    while (votes.next_to_query()) {
     }
   }
   [[nodiscard]] bool is_decided() const { return votes.is_decided(known, works); }
@@ -283,9 +283,9 @@ TEST_F(SentinelVotes, AreNotAwaitedFromAnUnresponsiveOneIfOthersConfirm) {
 }
 
 TEST_F(SentinelVotes, OfOneThatIsNamedTwiceCountOnce) {
-  votes.begin({discovery_1, discovery_1});
-  EXPECT_EQ(votes.next(), discovery_1);
-  EXPECT_EQ(votes.next(), std::nullopt);
+  votes.begin_round({discovery_1, discovery_1});
+  EXPECT_EQ(votes.next_to_query(), discovery_1);
+  EXPECT_EQ(votes.next_to_query(), std::nullopt);
   votes.on_report(discovery_1, report_of(old_master));
   EXPECT_TRUE(is_decided());
 }
@@ -305,7 +305,7 @@ TEST(ClusterVotes, OfAFewReplaceNoBetterMap) {
   std::vector named{discovery_1, discovery_2, discovery_3};
   const auto decided = [&named](const std::vector<SlotMap>& maps) {
     MasterVotes votes{named};
-    votes.begin({discovery_1, discovery_2, discovery_3});
+    votes.begin_round({discovery_1, discovery_2, discovery_3});
     const std::vector servers{discovery_1, discovery_2, discovery_3};
     for (std::size_t i = 0; i < servers.size(); ++i) {
       votes.on_report(servers[i],
@@ -314,20 +314,23 @@ TEST(ClusterVotes, OfAFewReplaceNoBetterMap) {
     EXPECT_TRUE(votes.is_decided({}, false));
     return votes.decide({map_of_cluster("known", 16000)}, false, {}).map;
   };
-  EXPECT_EQ(decided({map_of_cluster("known")}).size(), 16384U);
-  EXPECT_EQ(decided({map_of_cluster("known", 5)}).size(), 16000U) << "partial";
-  EXPECT_EQ(decided({map_of_cluster("other")}).size(), 16000U) << "another cluster";
-  EXPECT_EQ(decided({map_of_cluster("other"), map_of_cluster("known", 16001)}).size(), 16001U);
-  EXPECT_EQ(decided({map_of_cluster("known", 5), map_of_cluster("known", 5)}).size(), 5U)
+  EXPECT_EQ(decided({map_of_cluster("known")}).owned_slot_count(), 16384U);
+  EXPECT_EQ(decided({map_of_cluster("known", 5)}).owned_slot_count(), 16000U) << "partial";
+  EXPECT_EQ(decided({map_of_cluster("other")}).owned_slot_count(), 16000U) << "another cluster";
+  EXPECT_EQ(decided({map_of_cluster("other"), map_of_cluster("known", 16001)}).owned_slot_count(),
+            16001U);
+  EXPECT_EQ(decided({map_of_cluster("known", 5), map_of_cluster("known", 5)}).owned_slot_count(),
+            5U)
       << "most say so";
   named = {discovery_1};
-  EXPECT_EQ(decided({map_of_cluster("other")}).size(), 16384U) << "it was made anew";
-  EXPECT_EQ(decided({map_of_cluster("other"), map_of_cluster("known", 5)}).size(), 16000U);
+  EXPECT_EQ(decided({map_of_cluster("other")}).owned_slot_count(), 16384U) << "it was made anew";
+  EXPECT_EQ(decided({map_of_cluster("other"), map_of_cluster("known", 5)}).owned_slot_count(),
+            16000U);
 }
 
 TEST(ClusterVotes, OfOneServerUnderTwoNamesCountOnce) {
   MasterVotes votes{{discovery_1}};
-  votes.begin({discovery_1, discovery_2, discovery_3});
+  votes.begin_round({discovery_1, discovery_2, discovery_3});
   votes.on_report(discovery_1, MasterReport{map_of_cluster("x"), 0, "same"});
   votes.on_report(discovery_2, MasterReport{map_of_cluster("x"), 0, "same"});
   EXPECT_FALSE(votes.is_decided({}, false));
@@ -336,33 +339,33 @@ TEST(ClusterVotes, OfOneServerUnderTwoNamesCountOnce) {
 // Which server answers on a new connection.
 
 TEST(AnIdentityCheck, ToAMemberNeedsItsId) {
-  const auto to_member = [] { return IdentityCheck::to_member({"a", 1}, "id"); };
+  const auto to_member = [] { return IdentityCheck::for_cluster_node({"a", 1}, "id"); };
   const auto refuses = [](IdentityCheck introduction, const Reply& reply) {
     const auto failure = failure_of_run([&] { introduction.on_replies({reply}); });
     EXPECT_TRUE(failure.is_transient()) << failure.what();
   };
   auto right = to_member();
   right.on_replies({string("id")});
-  EXPECT_TRUE(right.question().empty());
+  EXPECT_TRUE(right.next_commands().empty());
   refuses(to_member(), string("other"));
   for (const auto* const text : {"ERR This instance has cluster support disabled", "NOPERM"}) {
     auto silent = to_member();
     silent.on_replies({error(text)});
-    ASSERT_FALSE(silent.question().empty());
+    ASSERT_FALSE(silent.next_commands().empty());
     refuses(silent, error(text));
     refuses(silent, array({}));
     refuses(silent, {reply_of_cluster("other")});
     silent.on_replies({reply_of_cluster("id")});
-    EXPECT_TRUE(silent.question().empty());
+    EXPECT_TRUE(silent.next_commands().empty());
   }
 }
 
 TEST(AnIdentityCheck, ToAMasterRefusesAReplica) {
-  auto introduction = IdentityCheck::to_master();
+  auto introduction = IdentityCheck::for_master();
   introduction.on_replies({array({string("master")})});
-  EXPECT_TRUE(introduction.question().empty());
+  EXPECT_TRUE(introduction.next_commands().empty());
   EXPECT_TRUE(failure_of_run([] {
-                IdentityCheck::to_master().on_replies({array({string("slave")})});
+                IdentityCheck::for_master().on_replies({array({string("slave")})});
               }).is_transient());
 }
 

@@ -27,14 +27,14 @@ TEST(ATask, ContinuesWhenItsCallerStopsWaiting) {
   });
   EXPECT_FALSE(sum->wait_until(Clock::now() + 10ms));
   EXPECT_FALSE(sum->has_ended());
-  sum->notify([&] { called.set_value(); });
+  sum->call_when_ended([&] { called.set_value(); });
   end.set_value();
   EXPECT_TRUE(sum->wait_until(never));
   sum->expect_success();
   EXPECT_EQ(sum->result, 3);
   called.get_future().wait();
   bool is_called = false;
-  sum->notify([&] { is_called = true; });
+  sum->call_when_ended([&] { is_called = true; });
   EXPECT_TRUE(is_called) << "it has ended";
 }
 

@@ -67,7 +67,7 @@ TEST_F(MonitoredWaits, BlockUntilTheDeadline) {
 TEST_F(MonitoredWaits, EndBeforeTheirIdIsReplaced) {
   wait(30s);
   EXPECT_TRUE(monitor.is_active);
-  acquisition().failed();
+  acquisition().on_failure();
   EXPECT_FALSE(monitor.is_active) << "another thread would read the id";
 }
 
@@ -199,7 +199,7 @@ TEST_F(MonitoredWaits, RememberThatAnEarlierResendMayHaveFreedTheLock) {
     begin();
     answer({nil(), nil(), integer(9000)});
     if (is_reply_lost) {
-      acquisition().failed();
+      acquisition().on_failure();
       begin();
     }
     ASSERT_EQ(sent().front().front(), "EVAL");
@@ -231,7 +231,7 @@ class Probes : public ::testing::Test {
   /// Starts the probe that is due next, and gives it this result. Returns its mode.
   ProbeMode probe(State state, milliseconds left = 0ms, std::string_view holder = {}) {
     now = std::max(now, schedule.due());
-    const auto mode = schedule.start(now, requeued_at);
+    const auto mode = schedule.start_probe(now, requeued_at);
     schedule.on_result({state, left, holder, false, &ids}, now, now, random);
     return mode;
   }
@@ -264,9 +264,10 @@ TEST_F(Probes, KeepWakingWhilePermitsAreFreeAndWaitersTakeAllSignals) {
   probe(State::free);
   EXPECT_EQ(probe(State::partly_signalled), ProbeMode::wake_first);
   EXPECT_EQ(schedule.due(), now);
-  EXPECT_EQ(schedule.start(now, requeued_at), ProbeMode::wake_first);
+  EXPECT_EQ(schedule.start_probe(now, requeued_at), ProbeMode::wake_first);
   schedule.on_result({State::partly_signalled, 0ms, {}, true}, now, now, random);
-  EXPECT_EQ(schedule.due(), now + ProbeSchedule::slack) << "a signal is left, so no waiter is";
+  EXPECT_EQ(schedule.due(), now + ProbeSchedule::follow_up_delay)
+      << "a signal is left, so no waiter is";
 }
 
 TEST_F(Probes, OfDifferentClientsWakeAtDifferentTimes) {
@@ -285,7 +286,7 @@ TEST_F(Probes, PurgeOnceBeforeTheSecondLeaseExpires) {
   find_claim_after_expiry();
   EXPECT_EQ(schedule.due(), now + 700ms);
   EXPECT_EQ(probe(State::held, 500ms, "paused"), ProbeMode::purge);
-  EXPECT_EQ(schedule.suspect(), "paused");
+  EXPECT_EQ(schedule.purge_target(), "paused");
   EXPECT_EQ(schedule.due(), now + 501ms);
 }
 
@@ -298,7 +299,7 @@ TEST_F(Probes, PurgeBeforeTheGateOfAPausedWriterExpires) {
   EXPECT_EQ(probe(State::held, 500ms, "paused"), ProbeMode::purge);
   EXPECT_THAT(std::string{write_lock_script.text},
               HasSubstr("math.min(ARGV[2], " +
-                        std::to_string(ProbeSchedule::shortest_stall.count()) + ")"));
+                        std::to_string(ProbeSchedule::shortest_queue_stall.count()) + ")"));
 }
 
 TEST_F(Probes, StillPurgeAfterAnotherProbeInTheWindow) {
@@ -336,7 +337,7 @@ TEST_F(Probes, PurgeForAClaimThatTheShortLeaseOfAnotherPermitHasHidden) {
   for (const auto* const id : {"live", "paused"}) ids.emplace_back().text = id;
   for (int renewal = 0; renewal < 4; ++renewal) probe(State::held, 950ms, "live");
   probe(State::held, 400ms, "paused");
-  EXPECT_EQ(schedule.suspect(), "paused");
+  EXPECT_EQ(schedule.purge_target(), "paused");
   EXPECT_EQ(probe(State::held, 400ms, "paused"), ProbeMode::purge);
 }
 
@@ -350,7 +351,7 @@ TEST_F(Probes, LetTheHoldersClientSignalTheEndOfAMinHold) {
   schedule.end_min_hold();
   EXPECT_TRUE(schedule.is_due(now));
   EXPECT_EQ(probe(State::signalled), ProbeMode::wake_first);
-  EXPECT_FALSE(schedule.must_wake());
+  EXPECT_FALSE(schedule.owes_wake_up());
 }
 
 TEST(ProbeScript, HasThePurgeWindowOfTheSchedule) {

@@ -36,7 +36,8 @@ redis_lock::Endpoint choose_endpoint(std::string uri, const std::string& uri_fil
     }
     uri = from_environment ? from_environment : "redis://127.0.0.1:6379";
   }
-  if (redis_lock::detail::unwrapped(uri).empty()) throw std::invalid_argument(origin + " is empty");
+  if (redis_lock::detail::without_blanks_and_quotes(uri).empty())
+    throw std::invalid_argument(origin + " is empty");
   try {
     return redis_lock::Endpoint::parse(uri);
   } catch (const std::invalid_argument& error) {

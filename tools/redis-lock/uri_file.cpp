@@ -20,7 +20,7 @@
 namespace redis_lock_command {
 namespace {
 
-using redis_lock::detail::unwrapped;
+using redis_lock::detail::without_blanks_and_quotes;
 
 /// Returns whether the text is UTF-16, as Windows saves it, with or without a byte-order mark.
 bool is_utf16(const std::string& text) {
@@ -51,8 +51,8 @@ class UriFinder {
     for (const auto line : redis_lock::detail::parts_of(text, '\n')) {
       for (const auto part : redis_lock::detail::parts_of(line, '\r')) {
         const auto uri = read_line(part);
-        if (uri && !uri_) uri_ = unwrapped(*uri);
-        if (uri && unwrapped(*uri) != *uri_) has_conflict_ = true;
+        if (uri && !uri_) uri_ = without_blanks_and_quotes(*uri);
+        if (uri && without_blanks_and_quotes(*uri) != *uri_) has_conflict_ = true;
       }
     }
   }
@@ -72,7 +72,7 @@ class UriFinder {
       if (closing_quote(line, open_quote_) != line.npos) open_quote_ = '\0';
       return std::nullopt;
     }
-    line = unwrapped(line);
+    line = without_blanks_and_quotes(line);
     if (line.empty() || line.front() == '#') return std::nullopt;
     if (line.starts_with("export ") || line.starts_with("export\t"))
       line = unindented(line.substr(7));
@@ -84,7 +84,7 @@ class UriFinder {
     const auto value = unindented(line.substr(equals + 1));
     const bool is_quoted = value.starts_with('"') || value.starts_with('\'');
     const auto end_of_quotes = is_quoted ? closing_quote(value.substr(1), value.front()) : 0;
-    if (unwrapped(line.substr(0, equals)) == "REDIS_URL")
+    if (without_blanks_and_quotes(line.substr(0, equals)) == "REDIS_URL")
       return without_comment(value, end_of_quotes);
     if (end_of_quotes == value.npos) open_quote_ = value.front();
     return std::nullopt;

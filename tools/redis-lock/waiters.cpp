@@ -211,7 +211,7 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
   detail::Commands monitor;
   monitor.add({"MONITOR"});
   const auto answer = watching->exchange(monitor).front();
-  detail::expect(answer, answer.is_ok(), "MONITOR");
+  detail::expect_reply(answer, answer.is_ok(), "MONITOR");
   wake_waiters(*asking, target, read_blocked_clients(*asking, database).size());
 
   WaiterCounter watch{target};
@@ -222,7 +222,7 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
     const auto check_at = std::min(end, detail::Clock::now() + check_interval);
     try {
       for (;;) {
-        const auto line = watching->listen(check_at);
+        const auto line = watching->await_message(check_at);
         const auto seen = parse_monitor_line(line.text);
         if (!seen || seen->database != database || seen->address == "lua") continue;
         by_address = by_address || seen->address.compare(0, 5, "unix:") != 0;
@@ -298,7 +298,7 @@ std::optional<WaiterCounts> count_waiters(const Target& target, std::string& fai
       std::make_shared<detail::Connector>(endpoint, std::make_shared<detail::Counters>());
   try {
     std::vector<std::future<std::optional<WaiterCounts>>> counts;
-    for (const auto slot : servers->topology().fetch_slot_map().one_slot_of_each()) {
+    for (const auto slot : servers->topology().fetch_slot_map().one_slot_per_master()) {
       counts.push_back(std::async(std::launch::async, [&, slot] {
         return count_waiters_on_server(target, endpoint.database, servers, slot);
       }));

@@ -42,7 +42,7 @@ struct AcquisitionDriver {
           case Action::exchange: {
             auto replies = link.exchange(commands(), step.time);
             step = on_replies(link, replies);
-            link.reuse(std::move(replies));
+            link.recycle_reply_buffer(std::move(replies));
             break;
           }
           case Action::pause:
@@ -54,7 +54,7 @@ struct AcquisitionDriver {
         }
       }
     } catch (const Failure&) {
-      return failed(link);
+      return on_failure(link);
     }
   }
 
@@ -67,7 +67,7 @@ struct AcquisitionDriver {
   [[nodiscard]] Step begin(Link& link) const {
     if (next_id && acquisition.in_doubt()) acquisition.replace_id(*next_id);
     (void)link.take_was_redirected();
-    return acquisition.begin(Clock::now(), link.capabilities(), link.cancelled_late());
+    return acquisition.begin(Clock::now(), link.capabilities(), link.is_slow_to_cancel());
   }
   /// Passes the replies of an exchange to the acquisition, and returns the next step.
   template <class Link>
@@ -76,7 +76,7 @@ struct AcquisitionDriver {
     const auto now = Clock::now();
     link.record_round_trip(now);
     const auto step = acquisition.on_replies({replies, now, link.cancelled(), was_redirected});
-    acquisition.update(link.capabilities());
+    acquisition.update_capabilities(link.capabilities());
     return step;
   }
   /// Tells the acquisition that the pause between two attempts has ended, and returns the next
@@ -92,14 +92,14 @@ struct AcquisitionDriver {
   /// Handles a Failure of the connection. Returns nothing if the acquisition was already giving up.
   /// Otherwise rethrows the Failure, so it must be called from the catch block.
   template <class Link>
-  std::optional<Time> failed(Link& link) const {
+  std::optional<Time> on_failure(Link& link) const {
     link.set_progress(acquisition.progress());
-    if (link.must_undo()) release_untrusted_attempt(link);
+    if (link.needs_undo()) release_untrusted_attempt(link);
     if (next_id && acquisition.is_stopping()) {
       acquisition.replace_id(*next_id);  // queues the release of the old id
       return std::nullopt;
     }
-    acquisition.failed();
+    acquisition.on_failure();
     throw;
   }
 

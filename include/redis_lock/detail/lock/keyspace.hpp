@@ -133,7 +133,7 @@ struct MovedKey {
 template <class Link>
 [[nodiscard]] Reply reset_split_keys(Link& link, const Keys& keys, std::string_view signal_expire) {
   const auto* const count = keys.is_set() ? "ZCARD" : "GET";
-  auto held = ask(link, Commands{}.add({count, keys.lock}));
+  auto held = send_command(link, Commands{}.add({count, keys.lock}));
   if (held.is_error()) return held;
   Commands commands;
   commands.add({"DEL", keys.lock});
@@ -150,7 +150,7 @@ template <class Link>
 /// by one while the slot map stays the same, and only the two servers involved know of it. Returns
 /// false if the user is not permitted to run CLUSTER NODES.
 [[nodiscard]] inline bool is_migrating_slot(Connection& connection) {
-  const auto nodes = ask(connection, Commands{}.add({"CLUSTER", "NODES"}));
+  const auto nodes = send_command(connection, Commands{}.add({"CLUSTER", "NODES"}));
   // "[77->-<id>]" is a slot that is migrating away, and "[93-<-<id>]" one that is being imported.
   return !nodes.is_error() && (contains_text(nodes, "->-") || contains_text(nodes, "-<-"));
 }
@@ -186,7 +186,7 @@ void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& 
   };
   auto slot_map = perform(0, fetch_slot_map);
   for (int walk = 1; walk <= most_walks; ++walk) {
-    const auto servers = slot_map.one_slot_of_each();
+    const auto servers = slot_map.one_slot_per_master();
     std::vector<MovedKey> moved_keys;
     for (const auto server : servers) {
       std::string cursor = "0";

@@ -101,7 +101,7 @@ struct LocalState {
   const std::shared_ptr<WaitList> pending_waits;
   Gate gate;
   // Only the caller inside the gate uses the following five members.
-  IdSource ids{options.id.empty() ? options.id_prefix : options.id + id_mark};
+  IdSource ids{options.id.empty() ? options.id_prefix : options.id + id_separator};
   typename Backend::ReusedState memory;
   QueueOutage outage;
   /// True if the previous holder has handed `latest` to the next caller that enters the gate.

@@ -33,8 +33,9 @@ class QueueOutage {
     clear();
     failed_at_ = Time::clock::now();
     retry_for_ = retry_for;
-    // An unresponsive server can end a call before retry_for has elapsed: see retries_silence().
-    // Then all callers that were queued during the whole attempt have waited as long.
+    // An unresponsive server can end a call before retry_for has elapsed: see
+    // retries_unresponsive_server(). Then all callers that were queued during the whole attempt
+    // have waited as long.
     const bool is_early = failed_at_ < after(since == never ? entered : since, retry_for);
     out_of_time_if_called_by_ = is_early ? entered : failed_at_ - retry_for;
     failure_.emplace(failure.unshared());

@@ -36,7 +36,7 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   /// in each lease whose extension has no result but may still run, and ends the job.
   void advance() noexcept override {
     const auto alive = client_.lock();  // finishing a release may destroy the last Client
-    if (!operation_.finish()) return;
+    if (!operation_.advance_and_clean_up()) return;
     for (const auto& lease : leases) {
       auto& renewal = lease->latest_renewal;
       if (!renewal.result && renewal.may_run_later) renewal.failure = operation_.failure();
@@ -47,7 +47,7 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
  private:
   /// Aborts the renewal without an outcome. Closes its connection if replies are pending, and
   /// otherwise returns it to the pool.
-  void cancel() noexcept override { operation_.give_up(); }
+  void cancel() noexcept override { operation_.stop_and_give_back(); }
 
   /// Stores each reply as the `latest_renewal` of its lease, and returns the step `done`. If any
   /// reply is a transient error, throws its Failure instead, so that those leases can be retried.

@@ -35,6 +35,7 @@
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/error.hpp>
+#include <redis_lock/options.hpp>
 #include <redis_lock/reply.hpp>
 
 namespace redis_lock::detail {
@@ -97,7 +98,7 @@ class WaitMonitor final : public Loop::Job {
 
     /// Registers this wait with the monitor, and schedules the probes of its lock. `id` is the id
     /// under which the waiter requests the lock when its BLPOP ends. Ends any earlier registration
-    /// first. `left` is the remaining time of the holder's lease, or without_end. Returns true if
+    /// first. `left` is the remaining time of the holder's lease, or no_expiry. Returns true if
     /// the wait is now monitored, and false if no thread can be started or the process is out of
     /// memory.
     [[nodiscard]] bool begin(std::string_view id, milliseconds left) noexcept override try {
@@ -116,7 +117,7 @@ class WaitMonitor final : public Loop::Job {
       registered_at_ = now;
       has_left_queue_ = false;
       trusted_until_ = never;
-      lease_ends_at_ = left == without_end ? never : after(now, left);
+      lease_ends_at_ = left == no_expiry ? never : after(now, left);
       if (lock.running_probe_mode) abort_unless_probed_by_lease_end(now);
       lock.schedule.add_waiter(now, left, lock.waits.front()->uses_min_hold_);
       monitor_.run_by(lock.schedule.due());
@@ -138,7 +139,7 @@ class WaitMonitor final : public Loop::Job {
     /// `never` if the wait is not registered.
     [[nodiscard]] Time trusted_until(Time now) const noexcept override {
       if (!lock_) return never;  // an unmonitored BLPOP is short, and has its own timeout
-      is_overdue_ = now + ProbeSchedule::slack < blpop_ends_at_ && deadline_.at() <= now;
+      is_overdue_ = now + ProbeSchedule::follow_up_delay < blpop_ends_at_ && deadline_.at() <= now;
       if (is_overdue_) return now;
       const std::lock_guard guard{monitor_.mutex_};
       // A probe that is late because this process was paused proves nothing about the server.
@@ -180,8 +181,8 @@ class WaitMonitor final : public Loop::Job {
       // The BLPOP of a recent wait may not have reached the server before the probe.
       const bool was_not_blocked = result.queue_was_empty && registered_at_ + timeout < sent;
       const bool is_held = result.state == ProbeResult::State::held;
-      const bool has_expiry = result.left >= milliseconds::zero();
-      lease_ends_at_ = !is_held ? now : has_expiry ? after(now, result.left) : never;
+      const bool has_expiry = result.lease_left >= milliseconds::zero();
+      lease_ends_at_ = !is_held ? now : has_expiry ? after(now, result.lease_left) : never;
       has_left_queue_ = has_moved || was_not_blocked || result.is_held_by(waiter_id_);
       if (has_moved) {
         trusted_until_ = now;
@@ -240,7 +241,7 @@ class WaitMonitor final : public Loop::Job {
       const auto each = next++;
       auto& lock = each->second;
       if (lock.running_probe_mode) continue;  // the reply plans the next probe
-      if (lock.waits.empty() && !lock.schedule.must_wake()) {
+      if (lock.waits.empty() && !lock.schedule.owes_wake_up()) {
         locks_.erase(each);
       } else if (!lock.schedule.is_due(now)) {
         run_by(lock.schedule.due());
@@ -251,7 +252,7 @@ class WaitMonitor final : public Loop::Job {
     }
     for (const auto& [server, locks] : due) start_batch(locks, now);
   } catch (const std::exception&) {  // out of memory
-    loop_.schedule_at(*this, Time::clock::now() + ProbeSchedule::slack);
+    loop_.schedule_at(*this, Time::clock::now() + ProbeSchedule::follow_up_delay);
   }
 
   /// Abandons the probes in progress. Call it when the loop has stopped.
@@ -296,13 +297,13 @@ class WaitMonitor final : public Loop::Job {
     /// Continues the probes without blocking. Once they have finished or failed, applies the
     /// outcome to each lock, and removes this batch from the monitor.
     void advance() noexcept override {
-      if (!operation_.finish()) return;
+      if (!operation_.advance_and_clean_up()) return;
       const auto now = Time::clock::now();
       for (auto* const lock : locks_) finish_probe(*lock, now);
       monitor_.batches_.end(*this);
     }
     /// Aborts the probes without applying a result, and gives up their connection.
-    void give_up() noexcept { operation_.give_up(); }
+    void give_up() noexcept { operation_.stop_and_give_back(); }
 
     /// Stores the replies for advance(), and returns the step `done`. Throws Failure if any reply
     /// is an error that a failover may explain, so that the probes are retried on a new connection.
@@ -345,7 +346,7 @@ class WaitMonitor final : public Loop::Job {
         add_call(commands_, probe_call(keys, mode, signal_expire, lock.awaited_value_key));
       };
       if (lock.running_probe_mode == ProbeMode::purge)
-        add_purge(commands_, keys, signal_expire, lock.schedule.suspect());
+        add_purge(commands_, keys, signal_expire, lock.schedule.purge_target());
       const bool wakes = lock.running_probe_mode == ProbeMode::wake_first;
       lock.state_reply_index = commands_.size();
       add(wakes ? ProbeMode::wake_first : ProbeMode::inspect);
@@ -387,7 +388,7 @@ class WaitMonitor final : public Loop::Job {
       // If the wake-up came before Redis had ended the min_hold, repeat it when the key expires.
       const bool is_early =
           lock.running_probe_mode == ProbeMode::wake_first && is_placeholder(result->holder);
-      if (is_early) monitor_.add_wake_up(lock.target, after(now, result->left));
+      if (is_early) monitor_.add_wake_up(lock.target, after(now, result->lease_left));
       return true;
     }
 
@@ -416,7 +417,7 @@ class WaitMonitor final : public Loop::Job {
   /// if the lock is free. Unlike wake_at(), does not start the loop, and may throw. The caller must
   /// hold mutex_.
   void add_wake_up(const ProbeTarget& target, Time time) {
-    run_by(wake_ups_.emplace(after(time, ProbeSchedule::margin), target)->first);
+    run_by(wake_ups_.emplace(after(time, ProbeSchedule::expiry_margin), target)->first);
   }
 
   /// Passes the wake-ups that are due to the schedules of their locks, which send them as probes.
@@ -442,7 +443,7 @@ class WaitMonitor final : public Loop::Job {
     for (auto* const lock : locks) {
       const auto& waits = lock->waits;
       lock->running_probe_mode =
-          lock->schedule.start(now, waits.empty() ? never : waits.front()->requeued_at_);
+          lock->schedule.start_probe(now, waits.empty() ? never : waits.front()->requeued_at_);
       lock->probe_started_at = now;
       for (auto* const wait : waits) wait->abort_unless_probed_by_lease_end(now);
     }

@@ -39,26 +39,26 @@ namespace redis_lock::detail {
 ///
 /// If the driver acquires a lock or the operation fails, the operation keeps its connection,
 /// because a release may have to be pipelined after the attempt. The owner takes that connection
-/// with abandon(), or returns it to the pool with give_up().
+/// with stop_and_take_connection(), or returns it to the pool with stop_and_give_back().
 ///
 /// Only one thread may use an AsyncOperation at a time.
 template <class Driver>
 class AsyncOperation : Pinned {
  public:
-  /// Prepares to run the driver `drive` within `limits`, and sends nothing until advance(). The
+  /// Prepares to run the driver `driver` within `limits`, and sends nothing until advance(). The
   /// loop runs `job` whenever advance() should be called. The operation does not wait for a
-  /// connection or a reply beyond `until`. `first` is an idle connection for the first attempt; if
-  /// it is null, the operation finds its own.
-  AsyncOperation(OperationRunner& runner, Loop& loop, Loop::Job& job, const Driver& drive,
-                 const OperationLimits& limits, Time until = never,
+  /// connection or a reply beyond `give_up_at`. `first` is an idle connection for the first
+  /// attempt; if it is null, the operation finds its own.
+  AsyncOperation(OperationRunner& runner, Loop& loop, Loop::Job& job, const Driver& driver,
+                 const OperationLimits& limits, Time give_up_at = never,
                  std::unique_ptr<Connection> first = nullptr)
       : runner_(runner),
         loop_(loop),
         job_(job),
-        drive_(drive),
+        driver_(driver),
         limits_(limits),
         retries_(limits_, *connector_),
-        until_(until),
+        give_up_at_(give_up_at),
         connection_(std::move(first)) {}
 
   /// Does as much as is possible without blocking. Returns true if the operation has finished: see
@@ -67,36 +67,36 @@ class AsyncOperation : Pinned {
     for (;;) {
       try {
         dispatch_state(Time::clock::now());
-        if (state_ != State::over) wait();
-        return state_ == State::over;
+        if (state_ != State::finished) register_with_loop();
+        return state_ == State::finished;
       } catch (const Failure&) {
         try {
           if (!connection_) throw;  // no connection yet, so the driver has not begun
-          end(drive_.failed(*connection_));
+          succeed(driver_.on_failure(*connection_));
         } catch (const Failure& failure) {
-          fail(failure);
+          retry_or_fail(failure);
         }
       }
     }
   }
   /// Calls advance(), and returns the connection to the pool if the operation has finished. Returns
   /// whether it has finished. If memory runs out, the operation finishes without a failure().
-  [[nodiscard]] bool finish() noexcept {
+  [[nodiscard]] bool advance_and_clean_up() noexcept {
     try {
       if (!advance()) return false;
     } catch (const std::exception&) {  // out of memory
     }
-    give_up();
+    stop_and_give_back();
     return true;
   }
   /// Ends the operation, and returns its connection to the pool. If the operation's replies are
   /// still pending, the pool closes the connection, unless it is the reserved one.
-  void give_up() noexcept { pool_.give_back(abandon()); }
+  void stop_and_give_back() noexcept { pool_.give_back(stop_and_take_connection()); }
 
   /// Ends the operation in whatever state it is. Returns the connection on which the latest attempt
   /// was granted the lock or may still run, or null if there is none.
-  [[nodiscard]] std::unique_ptr<Connection> abandon() {
-    state_ = State::over;
+  [[nodiscard]] std::unique_ptr<Connection> stop_and_take_connection() {
+    state_ = State::finished;
     auto connection = take_connection();
     pending_connection_.reset();
     if (!ask_connection_) return connection;
@@ -118,7 +118,7 @@ class AsyncOperation : Pinned {
     exchanging,   // waiting for replies
     redirecting,  // opening a connection to an ASK target
     pausing,      // pausing between two steps, and keeping the connection
-    over
+    finished
   };
   using Action = Step::Action;
   using Choice = ConnectionPool::Choice;
@@ -133,31 +133,32 @@ class AsyncOperation : Pinned {
   void dispatch_state(Time now) {
     switch (state_) {
       case State::backing_off:
-        if (now >= due_) start(now);
+        if (now >= next_run_at_) start_attempt(now);
         return;
-      case State::queued: return start(now);
-      case State::connecting: return connect(now);
-      case State::exchanging: return receive(now);
-      case State::redirecting: return redirect(now);
+      case State::queued: return start_attempt(now);
+      case State::connecting: return continue_connecting(now);
+      case State::exchanging: return read_replies(now);
+      case State::redirecting: return continue_redirect(now);
       case State::pausing:
-        if (now >= due_) perform(drive_.on_pause_end(*connection_), now);
+        if (now >= next_run_at_) perform_step(driver_.on_pause_end(*connection_), now);
         return;
-      case State::over: return;
+      case State::finished: return;
     }
   }
 
   /// Starts an attempt: takes an idle connection, queues for the reserved one, or opens a new one.
-  void start(Time now) {
-    if (!connection_ && takes_idle_) {
+  void start_attempt(Time now) {
+    if (!connection_ && may_use_pool_) {
       if (is_batch) connection_ = pool_.take(limits_.slot, Choice::reserved);
-      if (!connection_ && is_batch && queue(now)) return;
+      if (!connection_ && is_batch && queue_for_reserved(now)) return;
       if (!connection_) connection_ = pool_.take(limits_.slot, Choice::unreserved);
     }
-    if (connection_) return begin(now);
-    const auto by = std::min(retries_.begin_to_connect(), until_);
-    pending_connection_ = connector_->begin_to_master(limits_.slot, by, loop_.waker_for(job_));
+    if (connection_) return start_driver(now);
+    const auto by = std::min(retries_.begin_connecting(), give_up_at_);
+    pending_connection_ =
+        connector_->begin_connect_to_master(limits_.slot, by, loop_.waker_for(job_));
     state_ = State::connecting;
-    connect(now);
+    continue_connecting(now);
   }
   /// Queues for the server's reserved connection, and returns whether the operation must keep
   /// waiting for it. Returns false if the operation has obtained that connection. Also returns
@@ -165,109 +166,112 @@ class AsyncOperation : Pinned {
   /// the server has no reserved connection. The second is that the reserved connection is still
   /// busy at the time at which it should have been idle. The third is that the operation has queued
   /// for half of the time that it had left.
-  [[nodiscard]] bool queue(Time now) {
+  [[nodiscard]] bool queue_for_reserved(Time now) {
     if (std::exchange(state_, State::queued) != State::queued)
-      queued_until_ = until_ == never ? never : now + (until_ - now) / 2;
-    due_ = std::min(queued_until_, pool_.queue_for_reserved(limits_.slot, loop_.waker_for(job_)));
+      queue_deadline_ = give_up_at_ == never ? never : now + (give_up_at_ - now) / 2;
+    next_run_at_ =
+        std::min(queue_deadline_, pool_.queue_for_reserved(limits_.slot, loop_.waker_for(job_)));
     connection_ =
         pool_.take(limits_.slot, Choice::reserved);  // another thread may have returned it
-    return !connection_ && now < due_;
+    return !connection_ && now < next_run_at_;
   }
   /// Continues to open the connection without blocking, and starts the driver once it is open.
-  void connect(Time now) {
-    connection_ = open();
-    if (connection_) begin(now);
+  void continue_connecting(Time now) {
+    connection_ = advance_pending_connection();
+    if (connection_) start_driver(now);
   }
 
   /// Advances the pending connection. Returns the connection once it is open, and null until then.
-  /// Throws Failure if opening fails or `until_` has passed.
-  [[nodiscard]] std::unique_ptr<Connection> open() {
+  /// Throws Failure if opening fails or `give_up_at_` has passed.
+  [[nodiscard]] std::unique_ptr<Connection> advance_pending_connection() {
     loop_.forget_sockets_of(job_);  // the next step may close them
     auto opened = connector_->advance(pending_connection_);
     if (opened) {
       pending_connection_.reset();
-    } else if (Time::clock::now() >= until_) {
+    } else if (Time::clock::now() >= give_up_at_) {
       throw Failure{errc::timed_out, "there is no connection yet", Failure::Kind::transient};
     }
     return opened;
   }
 
   /// Asks the loop to run the job when a socket is ready or the next timer is due.
-  void wait() {
+  void register_with_loop() {
     if (pending_connection_) {
       loop_.wait_for(job_, pending_connection_->polled(),
-                     std::min(pending_connection_->due(), until_));
+                     std::min(pending_connection_->due(), give_up_at_));
     } else if (connection_) {
-      loop_.wait_for(job_, {(ask_connection_ ? ask_connection_ : connection_)->polled()}, due_);
+      loop_.wait_for(job_, {(ask_connection_ ? ask_connection_ : connection_)->polled()},
+                     next_run_at_);
     } else {
-      loop_.schedule_at(job_, due_);
+      loop_.schedule_at(job_, next_run_at_);
     }
   }
 
   /// Starts the driver on `connection_`, and carries out its first step. If the Client still needs
   /// a reserved connection to this server, `connection_` becomes that one. A driver that may not
   /// use the reserved connection then gets another connection first.
-  void begin(Time now) {
-    if (!has_set_aside_ && pool_.reserve_if_needed(*connection_) && !is_batch) {
+  void start_driver(Time now) {
+    if (!has_reserved_first_connection_ && pool_.reserve_if_needed(*connection_) && !is_batch) {
       pool_.give_back(std::move(connection_));
-      has_set_aside_ = takes_idle_ = true;
-      return start(now);
+      has_reserved_first_connection_ = may_use_pool_ = true;
+      return start_attempt(now);
     }
-    has_set_aside_ = false;
-    runner_.assign(*connection_, limits_);
-    perform(drive_.begin(*connection_), now);
+    has_reserved_first_connection_ = false;
+    runner_.prepare_connection(*connection_, limits_);
+    perform_step(driver_.begin(*connection_), now);
   }
 
   /// Carries out the `step` that the driver has returned: sends the driver's commands, begins a
   /// pause, or finishes the operation. Does not block.
-  void perform(const Step& step, Time now) {
+  void perform_step(const Step& step, Time now) {
     switch (step.action) {
       case Action::exchange:
-        wait_ = step.time;
-        return ask(*connection_, drive_.commands(), step.time, now);
+        block_time_ = step.time;
+        return send_request(*connection_, driver_.commands(), step.time, now);
       case Action::pause:
         state_ = State::pausing;
-        due_ = after(now, step.time);
+        next_run_at_ = after(now, step.time);
         return;
-      case Action::acquired: return end(step.lease_end);
-      case Action::done: return end(std::nullopt);
+      case Action::acquired: return succeed(step.lease_end);
+      case Action::done: return succeed(std::nullopt);
     }
   }
 
   /// Sends `commands` without blocking, and starts to wait for their replies. `time` is how long
   /// the commands ask the server to block.
-  void ask(Connection& connection, const Commands& commands, milliseconds time, Time now) {
+  void send_request(Connection& connection, const Commands& commands, milliseconds time, Time now) {
     state_ = State::exchanging;
-    incoming().clear();
-    how_ = connection.begin_to_wait(now, time, until_);
-    if (time >= timing::probe_interval) how_.nudge.at = after(now, time + nudge_delay);
-    first_ = connection.begin_exchange(commands, now);
-    due_ = how_.due(now);
+    current_replies().clear();
+    reply_wait_ = connection.begin_reply_wait(now, time, give_up_at_);
+    if (time >= timing::probe_interval) reply_wait_.nudge.at = after(now, time + nudge_delay);
+    first_reply_number_ = connection.begin_exchange(commands, now);
+    next_run_at_ = reply_wait_.due(now);
   }
 
   /// Reads without blocking, and calls handle_replies() once all replies have arrived. If an ASK
   /// target fails and the replies are independent, only the redirected replies are marked as lost.
   /// Any other Failure is thrown.
-  void receive(Time now) {
+  void read_replies(Time now) {
     try {
-      if (!have_replies(ask_connection_ ? *ask_connection_ : *connection_, now)) return;
-      if (resend_) resend_->replace(replies_, repeated_);
+      if (!poll_replies(ask_connection_ ? *ask_connection_ : *connection_, now)) return;
+      if (resend_) resend_->merge_replies(replies_, resend_replies_);
     } catch (const Failure& failure) {
       if (!ask_connection_) throw;
-      lose(runner_.topology().ask_target_failed(ask_connection_->server(), failure));
+      on_ask_target_failure(
+          runner_.topology().ask_target_failed(ask_connection_->server(), failure));
     }
     handle_replies(now);
   }
 
   /// Returns the vector that collects the pending replies, which is a separate one during a resend.
-  [[nodiscard]] Replies& incoming() noexcept { return resend_ ? repeated_ : replies_; }
+  [[nodiscard]] Replies& current_replies() noexcept { return resend_ ? resend_replies_ : replies_; }
   /// Reads without blocking, and returns whether all replies have arrived. If not, sends any nudge
   /// that is due, or throws timed_out if the wait has expired.
-  [[nodiscard]] bool have_replies(Connection& connection, Time now) {
-    if (connection.advance_exchange(first_, incoming())) return true;
-    if (!incoming().empty()) how_.nudge.hurry(now);
-    connection.on_timer(how_, now);
-    due_ = how_.due(now);
+  [[nodiscard]] bool poll_replies(Connection& connection, Time now) {
+    if (connection.advance_exchange(first_reply_number_, current_replies())) return true;
+    if (!current_replies().empty()) reply_wait_.nudge.hurry(now);
+    connection.on_timer(reply_wait_, now);
+    next_run_at_ = reply_wait_.due(now);
     return false;
   }
 
@@ -277,72 +281,73 @@ class AsyncOperation : Pinned {
   void handle_replies(Time now) {
     if (ask_connection_) loop_.forget_sockets_of(job_);
     pool_.give_back(std::move(ask_connection_));
-    resend_ = connection_->resend(drive_.commands(), replies_);
-    if (!resend_) return perform(drive_.on_replies(*connection_, replies_), now);
+    resend_ = connection_->commands_to_resend(driver_.commands(), replies_);
+    if (!resend_) return perform_step(driver_.on_replies(*connection_, replies_), now);
     if (!resend_->is_for_ask_target())
-      return ask(*connection_, resend_->commands(), milliseconds::zero(), now);
+      return send_request(*connection_, resend_->commands(), milliseconds::zero(), now);
     state_ = State::redirecting;
     ask_connection_ = pool_.take_ask_target(resend_->server());
     if (!ask_connection_) {
-      pending_connection_ = connector_->begin_to(Connector::Purpose::ask_target, resend_->server(),
-                                                 loop_.waker_for(job_));
+      pending_connection_ = connector_->begin_connect_to(Connector::Purpose::ask_target,
+                                                         resend_->server(), loop_.waker_for(job_));
     }
-    redirect(now);
+    continue_redirect(now);
   }
 
   /// Continues to open the connection to the ASK target without blocking, and sends the redirected
   /// commands once it is open. If that fails, throws the Failure, unless the replies are
   /// independent: then the driver gets the replies, with the redirected ones marked as lost.
-  void redirect(Time now) {
+  void continue_redirect(Time now) {
     try {
-      if (!ask_connection_ && !(ask_connection_ = open())) return;
+      if (!ask_connection_ && !(ask_connection_ = advance_pending_connection())) return;
       ask_connection_->begin_operation({limits_.deadline.at()});
-      return ask(*ask_connection_, resend_->commands(), resend_->longest_wait(wait_), now);
+      return send_request(*ask_connection_, resend_->commands(), resend_->block_time(block_time_),
+                          now);
     } catch (const Failure& failure) {
       pending_connection_.reset();
-      lose(failure);
+      on_ask_target_failure(failure);
     }
     handle_replies(now);
   }
   /// Handles the `failure` of the cluster node to which ASK has redirected some commands. For a
   /// BatchDriver, marks only the replies to those commands as lost.
   /// Otherwise throws the failure.
-  void lose(const Failure& failure) {
+  void on_ask_target_failure(const Failure& failure) {
     if (!is_batch) throw Failure{failure};
-    resend_->lose(replies_);
+    resend_->mark_replies_lost(replies_);
   }
 
   /// Finishes the operation without a failure, and clears any outage that is recorded for the
   /// server. `lease_end` is the end of the acquired lease, and the operation then keeps its
   /// connection. If `lease_end` is empty, nothing was acquired, and the connection returns to the
   /// pool.
-  void end(std::optional<Time> lease_end) {
+  void succeed(std::optional<Time> lease_end) {
     runner_.outages().end(connection_->server());
     if (doubts_reserved_) pool_.replace_reserved(*connection_);
     lease_end_ = lease_end;
-    state_ = State::over;
+    state_ = State::finished;
     if (!lease_end) pool_.give_back(take_connection());
   }
 
   /// Handles a failed attempt. If RetryPolicy allows a retry, gives up the connection and sets the
   /// time of the next attempt. Otherwise finishes the operation with a failure(), and keeps the
-  /// connection for abandon().
-  void fail(const Failure& failure) {
+  /// connection for stop_and_take_connection().
+  void retry_or_fail(const Failure& failure) {
     loop_.forget_sockets_of(job_);
     pending_connection_.reset();
     if (connection_) pool_.report_failure(*connection_, failure);
     doubts_reserved_ = connection_ && pool_.doubts_reserved(*connection_, failure);
-    failure_ = retries_.failed(failure, connection_.get());
+    failure_ = retries_.on_failure(failure, connection_.get());
     if (failure_) {
-      state_ = State::over;
+      state_ = State::finished;
       return;
     }
     // If no connection could be opened, another thread may have returned one to the pool.
-    takes_idle_ = !connection_ || is_connection_limit(failure);
+    may_use_pool_ = !connection_ || is_connection_limit(failure);
     pool_.give_back(take_connection());
     pool_.give_back(std::move(ask_connection_));
     resend_.reset();
-    due_ = retries_.next_attempt_at();
+    next_run_at_ = retries_.next_attempt_at();
     state_ = State::backing_off;
   }
 
@@ -357,38 +362,35 @@ class AsyncOperation : Pinned {
   const std::shared_ptr<Connector> connector_ = runner_.connector();
   Loop& loop_;
   Loop::Job& job_;
-  const Driver drive_;
+  const Driver driver_;
   const OperationLimits limits_;
   RetryPolicy retries_;
-  const Time until_;
+  const Time give_up_at_;
 
   State state_ = State::backing_off;
   std::shared_ptr<PendingConnection> pending_connection_;  // null if no connection is being opened
   std::unique_ptr<Connection> connection_;                 // null if there is none yet
   /// The connection to the ASK target during a redirect, and otherwise null.
   std::unique_ptr<Connection> ask_connection_;
-  /// Whether the next attempt may use a pooled connection.
-  bool takes_idle_ = true;
+  bool may_use_pool_ = true;
   /// The result of ConnectionPool::doubts_reserved() for the latest failed attempt.
   bool doubts_reserved_ = false;
   /// True if the first connection of this attempt has become the reserved connection.
-  bool has_set_aside_ = false;
-  /// When the operation stops queueing for the reserved connection.
-  Time queued_until_ = never;
+  bool has_reserved_first_connection_ = false;
+  Time queue_deadline_ = never;
   /// When the job must run again if no socket becomes ready.
-  Time due_ = Time::min();
+  Time next_run_at_ = Time::min();
   /// How long the current step has asked the server to block.
-  milliseconds wait_{};
-  /// The sequence number of the first reply to the commands in flight.
-  Connection::Number first_ = 0;
+  milliseconds block_time_{};
+  Connection::ReplyNumber first_reply_number_ = 0;
   /// The deadline for the pending replies, and the times of the next nudge and keep-alive.
-  ReplyWait how_{never};
+  ReplyWait reply_wait_{never};
   /// The replies to the driver's current commands.
   Replies replies_;
   /// The resend that is in progress after NOSCRIPT or ASK, if there is one.
   std::optional<Resend> resend_;
   /// The replies to the resend, which replace some of those in replies_.
-  Replies repeated_;
+  Replies resend_replies_;
   std::optional<Failure> failure_;
   std::optional<Time> lease_end_;
 };

@@ -29,7 +29,7 @@ class BatchDriver : Pinned {
   /// Returns the step `done`. Exists only for the driver interface: a batch never pauses.
   [[nodiscard]] static Step on_pause_end(Connection&) { return {Step::Action::done}; }
   /// Rethrows the Failure of the connection, so it must be called from the catch block.
-  [[noreturn]] static std::optional<Time> failed(Connection&) { throw; }
+  [[noreturn]] static std::optional<Time> on_failure(Connection&) { throw; }
 
  protected:
   ~BatchDriver() = default;

@@ -40,7 +40,7 @@ class BorrowedConnection final : public Connection {
   }
 
   /// Returns true if replies to the owner were in the way, or if the server has refused the ECHO.
-  [[nodiscard]] bool must_undo() const noexcept override { return must_undo_; }
+  [[nodiscard]] bool needs_undo() const noexcept override { return needs_undo_; }
 
  private:
   /// Replies get the owner's receive timeout, or the default command_timeout if there is none.
@@ -55,7 +55,7 @@ class BorrowedConnection final : public Connection {
       throw Failure{errc::connection_failed,
                     "the borrowed context has failed before: " + std::string(context.errstr)};
     }
-    if (is_busy(context)) {
+    if (has_owner_commands_in_flight(context)) {
       throw Failure{errc::protocol_error,
                     "the borrowed context has commands of its owner under way"};
     }
@@ -67,7 +67,7 @@ class BorrowedConnection final : public Connection {
     return own > own.zero() ? own : Endpoint{}.command_timeout;
   }
 
-  [[nodiscard]] bool send_in_own_way(const Commands& commands, Time deadline) override {
+  [[nodiscard]] bool send_if_borrowed(const Commands& commands, Time deadline) override {
     if (std::exchange(has_sent_echo_, true)) {
       send_through_hiredis(*context_, commands.bytes(), deadline);
     } else {
@@ -77,7 +77,7 @@ class BorrowedConnection final : public Connection {
   }
 
   /// Returns a unique text for ECHO, which no reply to the owner of a borrowed context will equal.
-  [[nodiscard]] static std::string fresh_marker() {
+  [[nodiscard]] static std::string unique_echo_marker() {
     const auto ticks = static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count());
     return "redis_lock:" + std::to_string(mix(ticks)) + std::to_string(mix(~ticks));
   }
@@ -90,28 +90,28 @@ class BorrowedConnection final : public Connection {
   /// once the connection is shut down. If replies to the owner come first, or if ECHO is refused,
   /// all remaining replies are read, so that the caller can undo what has run.
   void send_after_echo(const Commands& commands, Time deadline) {
-    const auto marker = fresh_marker();
+    const auto marker = unique_echo_marker();
     send_through_hiredis(*context_, Commands{}.add({"ECHO", marker}).bytes() + commands.bytes(),
                          deadline);
     const auto read = [&] { return detail::receive(*context_, incoming_, {deadline}); };
     const auto first = read();
     if (first.kind == Reply::Kind::string && first.text == marker) return;
-    must_undo_ = true;
+    needs_undo_ = true;
     if (first.kind == Reply::Kind::status && first.text == "QUEUED") {
       throw Failure{errc::protocol_error, "the borrowed context is inside MULTI"};
     }
-    const bool is_refused = first.is_error() && names_echo(first.text);  // NOPERM, or subscribed
+    const bool is_refused = first.is_error() && mentions_echo(first.text);  // NOPERM, or subscribed
     for (auto reply = first; !is_refused && reply.text != marker;) reply = read();
     for (auto count = commands.size(); count > 0; --count) (void)read();
     mark_all_received();
     if (is_refused) throw failure_of(first);  // all replies were read, so the owner can continue
-    retire();
+    mark_unusable();
     throw Failure{errc::protocol_error, "the borrowed context has replies of its owner under way"};
   }
 
   /// Returns whether the error message `text` contains "echo". The comparison ignores the case of
   /// each letter.
-  [[nodiscard]] static bool names_echo(std::string_view text) {
+  [[nodiscard]] static bool mentions_echo(std::string_view text) {
     constexpr std::string_view echo{"echo"};
     const auto is_same = [](char one, char other) { return (one | ' ') == other; };
     return std::search(text.begin(), text.end(), echo.begin(), echo.end(), is_same) != text.end();
@@ -119,7 +119,7 @@ class BorrowedConnection final : public Connection {
 
   const system::Timeouts owners_timeouts_;  // of the socket; the destructor restores them
   bool has_sent_echo_ = false;
-  bool must_undo_ = false;
+  bool needs_undo_ = false;
 };
 
 }  // namespace redis_lock::detail

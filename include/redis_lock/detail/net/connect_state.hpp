@@ -43,7 +43,7 @@ class AuthLoader : Pinned {
     if (latest_ && !latest_->has_ended()) return latest_;
     auto fresh = latest_ = new_shared<AuthLoadTask>();
     const auto work = [endpoint, fresh = fresh.get()] {
-      fresh->prepared = AuthMaterial::of(endpoint);
+      fresh->material = AuthMaterial::of(endpoint);
     };
     try {
       BackgroundTask::start(fresh, work, endpoint.tls.has_value());

@@ -26,9 +26,9 @@
 
 namespace redis_lock::detail {
 
-/// Owns the connections of one Client while no operation uses them, and decides when a connection is
-/// closed. A caller take()s a connection or opens one, calls report_failure() if its attempt fails,
-/// and finally calls give_back().
+/// Owns the connections of one Client while no operation uses them, and decides when a connection
+/// is closed. A caller take()s a connection or opens one, calls report_failure() if its attempt
+/// fails, and finally calls give_back().
 ///
 /// The reserved connection. Each wait occupies a connection, so waits can use up the descriptors of
 /// the process, or the limit of the server or of a load balancer. Held locks must still be renewed
@@ -103,7 +103,9 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// there is none. While a slot migrates, most commands of a waiter are redirected.
   [[nodiscard]] std::unique_ptr<Connection> take_ask_target(const Address& server) {
     auto idle = ask_targets_.take([&](const Connection& one) { return one.server() == server; });
-    return idle.connection && !idle.connection->stale() ? std::move(idle.connection) : nullptr;
+    return idle.connection && !idle.connection->is_closed_or_has_input()
+               ? std::move(idle.connection)
+               : nullptr;
   }
 
   /// Judges `failed`, on which an attempt has ended with `failure`, and closes the siblings that
@@ -116,28 +118,30 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     const bool is_early =
         is_timeout && (failed.is_deadline_timeout(failure) || !is_overdue(failed));
     if (is_from_replica(failure)) close_siblings(failed, never, true);
-    // If the server has vanished, all idle connections to it are dead, and each would make one short
-    // call time out. So even an early timeout closes them, except for a needed reserved connection.
+    // If the server has vanished, all idle connections to it are dead, and each would make one
+    // short call time out. So even an early timeout closes them, except for a needed reserved
+    // connection.
     if (is_timeout && failed.has_pending_replies() && failed.has_replied())
-      close_siblings(failed, failed.silent_since(), !is_early || !reservations_.are_needed());
+      close_siblings(failed, failed.oldest_pending_request_at(),
+                     !is_early || !reservations_.are_needed());
 
     // The server never accepted this connection, so no wait has depended on it.
     if (is_connection_limit(failure)) reservations_.forget(failed);
     const bool is_blameless = is_timeout ? is_early : failed.usable() && !is_from_replica(failure);
     // Retiring makes give_back() close the connection. An unreserved connection that is unusable is
     // closed anyway, and must stay in sync so that a release can follow its attempt.
-    if (failed.is_reserved() ? !is_blameless : failed.usable()) failed.retire();
+    if (failed.is_reserved() ? !is_blameless : failed.usable()) failed.mark_unusable();
   }
   /// Returns whether `failed` is the reserved connection, and `failure` may mean that it leads to a
   /// former master while its address leads to the new one. The server may also just be unwell for a
-  /// moment, so the connection stays open. If the next attempt works on a new connection, the caller
-  /// must call replace_reserved(). With Sentinel or a cluster, an address always leads to the same
-  /// server.
+  /// moment, so the connection stays open. If the next attempt works on a new connection, the
+  /// caller must call replace_reserved(). With Sentinel or a cluster, an address always leads to
+  /// the same server.
   [[nodiscard]] bool doubts_reserved(const Connection& failed, const Failure& failure) const {
     return failed.is_reserved() && !topology_.can_fail_over() && refuses_all_keys(failure);
   }
-  /// Closes the idle connections to the address of `better`, including the reserved one, and reserves
-  /// `better` instead. The caller keeps `better`.
+  /// Closes the idle connections to the address of `better`, including the reserved one, and
+  /// reserves `better` instead. The caller keeps `better`.
   void replace_reserved(Connection& better) noexcept try {
     close_siblings(better, never, true);
     reserve_if_needed(better);
@@ -148,19 +152,19 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// until the server closes it. `connection` may be null.
   void give_back(std::unique_ptr<Connection> connection) noexcept try {
     if (!connection) return;
-    resend(connection->take_refused());
+    resend(connection->take_refused_releases());
     const auto now = Time::clock::now();
     const bool is_closing = connection->is_half_closed() && connection->is_in_sync();
-    if (!is_closing && !is_sound(*connection)) return close(std::move(connection));
+    if (!is_closing && !may_stay_pooled(*connection)) return close(std::move(connection));
     if (!connection->is_reserved()) reservations_.forget(*connection);  // its wait is over
     connection->end_operation();
     const bool needs_draining = is_closing || connection->has_pending_releases();
     const bool frees_reserved = connection->is_reserved() && connection->usable();
-    auto& list = is_closing ? closing_ : connection->is_ask_target() ? ask_targets_ : idle_;
-    list.keep({std::move(connection), now});
+    auto& list = is_closing ? half_closed_ : connection->is_ask_target() ? ask_targets_ : idle_;
+    list.add({std::move(connection), now});
     if (frees_reserved) reservations_.wake_queued();
     if (needs_draining) hooks_.maintain_by(now + drain_interval);
-    if (idle_.claim_scheduling()) hooks_.maintain_by(after(now, idle_.idle_timeout()));
+    if (idle_.claim_cleanup_scheduling()) hooks_.maintain_by(after(now, idle_.idle_timeout()));
   } catch (const std::exception&) {  // out of memory: the connection is closed
   }
 
@@ -183,21 +187,22 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   }
 
   /// Reads the pending replies that have arrived on idle connections, and closes those that are
-  /// broken, have overdue replies, or have been idle for too long. Returns the time at which to call
-  /// it again.
+  /// broken, have overdue replies, or have been idle for too long. Returns the time at which to
+  /// call it again.
   [[nodiscard]] Time maintain() {
     const auto now = Time::clock::now();
     const bool awaits_on_idle = drain_without_blocking(idle_, now);
-    const bool awaits_on_closing = drain_without_blocking(closing_, now);
+    const bool awaits_on_closing = drain_without_blocking(half_closed_, now);
     review_reservations(now);
     const auto next_close = std::min(idle_.close_superfluous(), ask_targets_.close_superfluous());
     return awaits_on_idle || awaits_on_closing ? now + drain_interval : next_close;
   }
   /// Blocks while it reads the pending replies on all connections, when the Client shuts down. The
-  /// reply to a release that a caller awaits gets command_timeout. Other replies get `time` at most.
+  /// reply to a release that a caller awaits gets command_timeout. Other replies get `time` at
+  /// most.
   void drain_all(milliseconds time) {
     const auto now = Time::clock::now();
-    for (auto* const list : {&idle_, &closing_}) {
+    for (auto* const list : {&idle_, &half_closed_}) {
       for (auto& [connection, since] : list->take_all([](const Idle&) { return true; })) {
         const auto most =
             connection->has_pending_reports() ? command_timeout_ : std::min(time, command_timeout_);
@@ -206,7 +211,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
                                         : connection->has_pending_replies())
             connection->drain_by(after(now, most));
         } catch (const std::exception&) {
-          connection->retire();
+          connection->mark_unusable();
         }
         give_back(std::move(connection));
       }
@@ -217,34 +222,34 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   using Idle = IdleConnections::Idle;
 
   /// How long a connection with pending replies must be idle before maintain() reads them.
-  static constexpr milliseconds drain_after{50};
+  static constexpr milliseconds idle_time_before_drain{50};
   /// The interval at which maintain() runs while replies are pending.
   static constexpr milliseconds drain_interval{100};
   /// For how long after its latest request a connection is assumed to be open. A check would cost a
   /// system call.
-  static constexpr milliseconds trusted_for{1000};
+  static constexpr milliseconds assumed_open_for{1000};
 
   // Judging and closing.
 
   /// Returns whether `connection` may stay in the pool. The reserved connection may do so although
   /// the replies to an attempt that timed out early are still pending. It is not handed out until
   /// they have arrived, and is closed if they become overdue.
-  [[nodiscard]] static bool is_sound(const Connection& connection) noexcept {
+  [[nodiscard]] static bool may_stay_pooled(const Connection& connection) noexcept {
     return connection.usable() ||
            (connection.is_reserved() && connection.is_intact() && !connection.is_reusable());
   }
   /// Returns whether a reply on `connection` has been pending for the whole command_timeout.
   [[nodiscard]] bool is_overdue(const Connection& connection) const noexcept {
     return connection.has_pending_replies() &&
-           Time::clock::now() >= after(connection.silent_since(), command_timeout_);
+           Time::clock::now() >= after(connection.oldest_pending_request_at(), command_timeout_);
   }
 
   /// Closes a connection that has failed.
   void close(std::unique_ptr<Connection> connection) noexcept {
     reservations_.forget_and_restart_waits(*connection);
-    latest_failure_ = Time::clock::now();
-    auto unanswered = connection->take_unanswered();
-    if (connection->has_pending_replies()) connection->forget_unsent();
+    last_failure_at_ = Time::clock::now();
+    auto unanswered = connection->take_unanswered_releases();
+    if (connection->has_pending_replies()) connection->discard_unsent_on_close();
     if (!connection->is_ask_target()) counters_.connection_failed();
     connection.reset();
     resend(std::move(unanswered));
@@ -273,10 +278,10 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     while (auto connection = idle_.take(fits).connection) {
       reservations_.forget(*connection);
       const auto used_at = connection->last_request_at();
-      const bool is_trusted = used_at > latest_failure_.load(std::memory_order_relaxed) &&
-                              Time::clock::now() - used_at < trusted_for;
+      const bool is_trusted = used_at > last_failure_at_.load(std::memory_order_relaxed) &&
+                              Time::clock::now() - used_at < assumed_open_for;
       const bool is_open =
-          is_trusted || !connection->stale() ||
+          is_trusted || !connection->is_closed_or_has_input() ||
           (connection->has_pending_replies() && is_open_after_reading(*connection));
       if (is_open && connection->is_reusable()) return connection;
       close(std::move(connection));
@@ -288,7 +293,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   [[nodiscard]] bool read_arrived_replies(Connection& connection) const try {
     if (!connection.has_pending_replies()) return true;
     connection.receive_pending();
-    resend(connection.take_refused());
+    resend(connection.take_refused_releases());
     return true;
   } catch (const std::exception&) {  // the connection is closed, or out of memory
     return false;
@@ -297,15 +302,16 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// the server closed it after the last reply.
   [[nodiscard]] bool is_open_after_reading(Connection& connection) const {
     return read_arrived_replies(connection) &&
-           (connection.has_pending_replies() || !connection.stale());
+           (connection.has_pending_replies() || !connection.is_closed_or_has_input());
   }
 
-  /// Reads what has arrived on the connections of `list`, and closes those that have failed or whose
-  /// replies are overdue. Returns whether any still awaits a reply, or its closing by the server.
+  /// Reads what has arrived on the connections of `list`, and closes those that have failed or
+  /// whose replies are overdue. Returns whether any still awaits a reply, or its closing by the
+  /// server.
   [[nodiscard]] bool drain_without_blocking(IdleConnections& list, Time now) {
     bool awaits_any = false;
     const auto may_have_replies = [&](const Idle& idle) {
-      const bool is_fresh = now - idle.since <= drain_after;
+      const bool is_fresh = now - idle.since <= idle_time_before_drain;
       awaits_any = awaits_any || (idle.connection->has_pending_replies() && is_fresh);
       return idle.connection->is_half_closed() ||
              (idle.connection->has_pending_replies() && !is_fresh);
@@ -313,14 +319,14 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     for (auto& [connection, since] : list.take_all(may_have_replies)) {
       const bool is_closing = connection->is_half_closed();
       const bool is_open =
-          is_open_after_reading(*connection) && (is_closing || is_sound(*connection));
+          is_open_after_reading(*connection) && (is_closing || may_stay_pooled(*connection));
       const bool awaits = is_closing || connection->has_pending_replies();
       if (is_open && !(awaits && now - since > command_timeout_)) {
         awaits_any = awaits_any || awaits;
-        list.keep({std::move(connection), since});
+        list.add({std::move(connection), since});
         continue;
       }
-      if (is_open && !is_closing) report_failure(*connection, no_reply());
+      if (is_open && !is_closing) report_failure(*connection, reply_timeout_failure());
       close(std::move(connection));
     }
     return awaits_any;
@@ -332,16 +338,16 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   [[nodiscard]] std::unique_ptr<Connection> take_reserved(const Address& server) {
     auto idle = take_checked_reserved(server);
     if (!idle.connection) return nullptr;
-    if (!idle.connection->usable()) {  // see is_sound()
-      idle_.keep(std::move(idle));
+    if (!idle.connection->usable()) {  // see may_stay_pooled()
+      idle_.add(std::move(idle));
       return nullptr;
     }
     mark_in_use(*idle.connection);
     return std::move(idle.connection);
   }
-  /// Takes the reserved connection to `server` if it is idle and still sound. It may never have been
-  /// used, so this reads whatever has arrived: a server at its maxclients limit sends an unsolicited
-  /// error, and TLS sends session tickets.
+  /// Takes the reserved connection to `server` if it is idle and still sound. It may never have
+  /// been used, so this reads whatever has arrived: a server at its maxclients limit sends an
+  /// unsolicited error, and TLS sends session tickets.
   [[nodiscard]] Idle take_checked_reserved(const Address& server) {
     auto idle = idle_.take(
         [&](const Connection& one) { return one.is_reserved() && one.server() == server; });
@@ -350,9 +356,9 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     try {
       reserved.receive_pending();
       reserved.receive();
-      (void)reserved.next(std::numeric_limits<Connection::Number>::max());
-      resend(reserved.take_refused());
-      if (is_sound(reserved) && !is_overdue(reserved)) return idle;
+      (void)reserved.next_reply(std::numeric_limits<Connection::ReplyNumber>::max());
+      resend(reserved.take_refused_releases());
+      if (may_stay_pooled(reserved) && !is_overdue(reserved)) return idle;
     } catch (const Failure& failure) {
       if (is_connection_limit(failure)) reservations_.forget(reserved);
     }
@@ -363,10 +369,10 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   void mark_in_use(const Connection& reserved) noexcept {
     reservations_.mark_in_use(reserved, after(Time::clock::now(), reserved.reply_timeout()));
   }
-  /// Returns a connection that the pool itself has examined, and wakes the jobs that have queued for
-  /// a reserved connection meanwhile.
+  /// Returns a connection that the pool itself has examined, and wakes the jobs that have queued
+  /// for a reserved connection meanwhile.
   void put_back(Idle idle) {
-    idle_.keep(std::move(idle));
+    idle_.add(std::move(idle));
     reservations_.wake_queued();
   }
 
@@ -380,12 +386,13 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     auto reserved = take_checked_reserved(server);
     reservations_.add_wait(connection);
     if (reserved.connection) return put_back(std::move(reserved));
-    if (reservations_.has(server)) return;
+    if (reservations_.has_reserved_connection(server)) return;
     if (auto other = take_unreserved(server)) {
       reserve_if_needed(*other);
       give_back(std::move(other));
     }
-    if (!reservations_.has(server)) hooks_.open_reserved(connection.operation().slot);
+    if (!reservations_.has_reserved_connection(server))
+      hooks_.open_reserved(connection.operation().slot);
   }
   void end_duty(Connection& connection) noexcept override { reservations_.forget(connection); }
 
@@ -396,7 +403,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     const auto is_old = [&](const Idle& idle) { return now - idle.since >= idle_.idle_timeout(); };
     for (auto& idle : idle_.take_all(is_old)) {
       auto& connection = *idle.connection;
-      if (!reservations_.are_needed() || connection.stale()) {
+      if (!reservations_.are_needed() || connection.is_closed_or_has_input()) {
         reservations_.forget_and_restart_waits(connection);
       } else if (connection.is_reserved() || reserve_if_needed(connection)) {
         idle.since = now;
@@ -411,11 +418,11 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   const Hooks hooks_;
   Reservations reservations_;  // outlives the connections
   IdleConnections idle_;
-  IdleConnections closing_;  // half-closed connections, until the server closes them
+  IdleConnections half_closed_;  // half-closed connections, until the server closes them
   IdleConnections ask_targets_;
   /// The time at which a failed connection was last closed. Connections whose latest request is
   /// older are checked before their next use.
-  std::atomic<Time> latest_failure_{Time::min()};
+  std::atomic<Time> last_failure_at_{Time::min()};
 };
 
 }  // namespace redis_lock::detail

@@ -30,12 +30,12 @@ namespace redis_lock::detail {
 /// Opens connections to the servers that its Topology finds. Each Client has one.
 ///
 /// Opening takes several steps: see PendingConnection. A caller that may block uses connect() or
-/// finish(), and the I/O loop uses advance(). If a caller's deadline passes first, the Connector
-/// keeps the unfinished connection for the next caller, so that callers with short deadlines still
-/// connect eventually. It never keeps an open connection: see ConnectionPool.
+/// wait_until_open(), and the I/O loop uses advance(). If a caller's deadline passes first, the
+/// Connector keeps the unfinished connection for the next caller, so that callers with short
+/// deadlines still connect eventually. It never keeps an open connection: see ConnectionPool.
 ///
-/// Threads. Safe to share between threads. It must be owned by a std::shared_ptr, because the threads
-/// that query discovery servers keep it alive.
+/// Threads. Safe to share between threads. It must be owned by a std::shared_ptr, because the
+/// threads that query discovery servers keep it alive.
 class Connector final : public std::enable_shared_from_this<Connector>, private DiscoveryTransport {
  public:
   using Purpose = PendingConnection::Purpose;
@@ -49,7 +49,7 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
   /// Opens a connection to the master of `slot`. Blocks. Throws Failure.
   [[nodiscard]] std::unique_ptr<Connection> connect(Slot slot, Time deadline,
                                                     Cancellation* cancellation = nullptr) {
-    return finish(begin_to_master(slot, deadline), cancellation);
+    return wait_until_open(begin_connect_to_master(slot, deadline), cancellation);
   }
 
   /// Returns a PendingConnection to the master of `slot`, without blocking. It is an unfinished one
@@ -57,8 +57,8 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
   ///
   /// Opening may take until `deadline`, but always gets the time that a working server would need
   /// to reply. Another thread calls `wake` when a background step has finished and advance() can
-  /// continue. Pass null for `wake` if you use finish().
-  [[nodiscard]] std::shared_ptr<PendingConnection> begin_to_master(
+  /// continue. Pass null for `wake` if you use wait_until_open().
+  [[nodiscard]] std::shared_ptr<PendingConnection> begin_connect_to_master(
       Slot slot, Time deadline, std::function<void()> wake = nullptr) {
     if (deadline != never) {
       const auto reply_timeout = round_trips_of(topology_.presumed_server_of(slot))
@@ -66,14 +66,14 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
       deadline = std::max(deadline, after(Time::clock::now(), reply_timeout));
     }
     auto pending = take_unfinished(slot);
-    if (!pending) pending = begin_to(Purpose::master, {});
+    if (!pending) pending = begin_connect_to(Purpose::master, {});
     pending->assign_to_caller(slot, deadline, std::move(wake));
     return pending;
   }
   /// Returns a PendingConnection to `server` that has no deadline, without blocking. Another thread
   /// calls `wake`, which may be null, when advance() can continue.
-  [[nodiscard]] std::shared_ptr<PendingConnection> begin_to(Purpose purpose, const Address& server,
-                                                            std::function<void()> wake = nullptr) {
+  [[nodiscard]] std::shared_ptr<PendingConnection> begin_connect_to(
+      Purpose purpose, const Address& server, std::function<void()> wake = nullptr) {
     return new_shared<PendingConnection>(topology_, state_, purpose, server, std::move(wake));
   }
 
@@ -81,9 +81,10 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
   /// and null until then. Throws Failure if opening fails or the deadline passes. May replace
   /// `pending`.
   [[nodiscard]] std::unique_ptr<Connection> advance(std::shared_ptr<PendingConnection>& pending) {
-    auto connection = pending->is_left_over_ ? resume_unfinished(pending) : run_steps(*pending);
+    auto connection =
+        pending->is_from_earlier_caller_ ? resume_unfinished(pending) : run_steps(*pending);
     if (connection || Time::clock::now() < pending->deadline_) return connection;
-    pending->is_left_over_ = true;
+    pending->is_from_earlier_caller_ = true;
     const std::lock_guard guard{mutex_};
     if (unfinished_.size() < std::max<std::size_t>(topology_.endpoint().max_idle, 1))
       unfinished_.push_back(std::move(pending));
@@ -91,8 +92,8 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
   }
   /// Blocks until `pending` is open, and returns the connection. Throws Failure if opening fails or
   /// the deadline passes. A requested `cancellation` has the effect of the deadline.
-  [[nodiscard]] std::unique_ptr<Connection> finish(std::shared_ptr<PendingConnection> pending,
-                                                   Cancellation* cancellation = nullptr) {
+  [[nodiscard]] std::unique_ptr<Connection> wait_until_open(
+      std::shared_ptr<PendingConnection> pending, Cancellation* cancellation = nullptr) {
     for (;;) {
       if (auto connection = advance(pending)) return connection;
       pending->wait(cancellation);
@@ -106,12 +107,12 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
 
  private:
   [[nodiscard]] Replies query(const Address& source, const Commands& commands) override {
-    return finish(begin_to(Purpose::discovery, source))->exchange(commands);
+    return wait_until_open(begin_connect_to(Purpose::discovery, source))->exchange(commands);
   }
   [[nodiscard]] std::shared_ptr<void> keep_alive() override { return shared_from_this(); }
 
-  /// Runs the steps of `pending` that do not block. Returns the connection once it is open and bound
-  /// to its server, and null until then. Throws Failure, also if Sentinel has meanwhile named
+  /// Runs the steps of `pending` that do not block. Returns the connection once it is open and
+  /// bound to its server, and null until then. Throws Failure, also if Sentinel has meanwhile named
   /// another master.
   [[nodiscard]] std::unique_ptr<Connection> run_steps(PendingConnection& pending) {
     auto connection = pending.advance();
@@ -119,10 +120,11 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
     state_.has_connected = true;
     const auto& server = pending.server_;
     const auto round_trips = round_trips_of(server);
-    round_trips->add(pending.round_trip_);
+    round_trips->add(pending.longest_round_trip_);
     const bool is_master = pending.purpose_ == Purpose::master;
-    connection->bind_to(server, round_trips,
-                        is_master ? topology_.trust(server, connection->socket()) : nullptr);
+    connection->bind_to(
+        server, round_trips,
+        is_master ? topology_.register_connection(server, connection->socket()) : nullptr);
     if (pending.purpose_ == Purpose::ask_target) {
       connection->mark_as_ask_target();
     } else {
@@ -139,7 +141,7 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
     std::vector<std::shared_ptr<PendingConnection>> old;  // closed after the mutex is released
     const std::lock_guard guard{mutex_};
     for (auto& each : std::exchange(unfinished_, {})) {
-      if (Time::clock::now() - each->since_ > default_idle_timeout) {
+      if (Time::clock::now() - each->created_at_ > default_idle_timeout) {
         old.push_back(std::move(each));
       } else if (!found &&
                  (each->slot_ == slot || (server != Address{} && each->server_ == server))) {
@@ -160,11 +162,12 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
     try {
       auto connection = run_steps(*pending);
       if (!connection) return nullptr;
-      if (connection->server() == topology_.server_of(slot) && !connection->stale())
+      if (connection->server() == topology_.server_of(slot) &&
+          !connection->is_closed_or_has_input())
         return connection;
     } catch (const Failure&) {
     }
-    auto fresh = begin_to(Purpose::master, {});
+    auto fresh = begin_connect_to(Purpose::master, {});
     fresh->assign_to_caller(slot, pending->deadline_, std::move(pending->wake_));
     pending = std::move(fresh);
     return run_steps(*pending);

@@ -105,7 +105,7 @@ inline void prepare_tls() {
 
 /// Returns a final (not retried) Failure that names the step `what` and this thread's OpenSSL
 /// error.
-[[nodiscard]] inline Failure tls_fault(const std::string& what) {
+[[nodiscard]] inline Failure tls_failure(const std::string& what) {
   const auto error = take_openssl_error();
   return {errc::connection_failed,
           "TLS: " + what + ": " + (error.text.empty() ? "unknown error" : error.text)};
@@ -123,7 +123,7 @@ using TlsSettings = std::shared_ptr<SSL_CTX>;
   clear_openssl_errors();
   TlsSettings settings{::SSL_CTX_new(::TLS_client_method()), SslFreer{}};
   const auto require = [](bool good, const char* what, const std::string& file = {}) {
-    if (!good) throw tls_fault(file.empty() ? what : what + (" \"" + file + '"'));
+    if (!good) throw tls_failure(file.empty() ? what : what + (" \"" + file + '"'));
   };
   require(settings != nullptr, "no OpenSSL");
   auto* const context = settings.get();
@@ -175,8 +175,8 @@ using TlsSettings = std::shared_ptr<SSL_CTX>;
 
 /// Returns the Failure for a failed handshake with the server `name`. `error` is the value of errno
 /// after the OpenSSL call. A rejected certificate is final, and a disconnect is transient.
-[[nodiscard]] inline Failure handshake_fault(const SSL& session, const std::string& name,
-                                             int error) {
+[[nodiscard]] inline Failure handshake_failure(const SSL& session, const std::string& name,
+                                               int error) {
   const auto verdict = ::SSL_get_verify_result(&session);
   const auto complaint = take_openssl_error();
   if (::SSL_get_verify_mode(&session) != SSL_VERIFY_NONE && verdict != X509_V_OK) {
@@ -205,15 +205,16 @@ class TlsHandshake : Pinned {
   /// `context` and `endpoint` must outlive this object.
   TlsHandshake(redisContext& context, const Endpoint& endpoint, const TlsSettings& settings)
       : context_(context),
-        name_(without_final_dot(endpoint.tls->server_name.empty() ? endpoint.host
-                                                                  : endpoint.tls->server_name)),
+        server_name_(without_final_dot(
+            endpoint.tls->server_name.empty() ? endpoint.host : endpoint.tls->server_name)),
         command_timeout_(endpoint.command_timeout),
-        due_(after(Time::clock::now(), endpoint.connect_timeout)) {
+        step_deadline_(after(Time::clock::now(), endpoint.connect_timeout)) {
     const OpensslCall no_fork;
     clear_openssl_errors();
-    owned_.reset(::SSL_new(settings.get()));
-    session_ = owned_.get();
-    if (!owned_ || !expect_server(*owned_, name_)) throw tls_fault("server_name \"" + name_ + '"');
+    owned_session_.reset(::SSL_new(settings.get()));
+    session_ = owned_session_.get();
+    if (!owned_session_ || !expect_server(*owned_session_, server_name_))
+      throw tls_failure("server_name \"" + server_name_ + '"');
     system::set_blocking(context.fd, false);
     context.flags &= ~REDIS_BLOCK;
   }
@@ -222,32 +223,33 @@ class TlsHandshake : Pinned {
   /// commands. Throws Failure.
   [[nodiscard]] bool advance() {
     const OpensslCall no_fork;
-    return (is_handshake_done_ || advance_handshake()) && (is_asked_ || ask()) && has_verdict();
+    return (is_handshake_done_ || advance_handshake()) && (has_sent_ping_ || send_ping()) &&
+           read_ping_reply();
   }
   /// Returns the socket, with the event to wait for before the next advance().
-  [[nodiscard]] pollfd polled() const noexcept { return {context_.fd, events_, 0}; }
+  [[nodiscard]] pollfd polled() const noexcept { return {context_.fd, poll_events_, 0}; }
 
   /// Returns the time at which the current step times out.
-  [[nodiscard]] Time due() const noexcept { return due_; }
+  [[nodiscard]] Time due() const noexcept { return step_deadline_; }
 
  private:
-  /// Runs the OpenSSL function `call()`, and stores its result and errno in result_ and error_.
-  /// Returns true if it has finished, successfully or not, and false if it must be repeated when
-  /// the socket is ready. Throws timed_out if the step's deadline has passed.
+  /// Runs the OpenSSL function `call()`, and stores its result and errno in last_result_ and
+  /// last_errno_. Returns true if it has finished, successfully or not, and false if it must be
+  /// repeated when the socket is ready. Throws timed_out if the step's deadline has passed.
   template <class Call>
-  [[nodiscard]] bool finish(const Call& call) {
+  [[nodiscard]] bool try_openssl_call(const Call& call) {
     const SigpipeBlock sigpipe;
     clear_openssl_errors();
     errno = 0;
-    result_ = call();
-    error_ = errno;
+    last_result_ = call();
+    last_errno_ = errno;
     sigpipe.discard_pending();
-    switch (::SSL_get_error(session_, result_)) {
-      case SSL_ERROR_WANT_READ: events_ = POLLIN; break;
-      case SSL_ERROR_WANT_WRITE: events_ = POLLOUT; break;
+    switch (::SSL_get_error(session_, last_result_)) {
+      case SSL_ERROR_WANT_READ: poll_events_ = POLLIN; break;
+      case SSL_ERROR_WANT_WRITE: poll_events_ = POLLOUT; break;
       default: return true;
     }
-    if (Time::clock::now() < due_) return false;
+    if (Time::clock::now() < step_deadline_) return false;
     throw Failure{errc::timed_out,
                   "TLS: no answer to the handshake within the timeout; does the server speak TLS "
                   "on this port?",
@@ -259,58 +261,60 @@ class TlsHandshake : Pinned {
     const auto connect = [this] {
       // hiredis starts the handshake, and takes ownership of the session unless it fails
       // immediately.
-      if (owned_ && ::redisInitiateSSL(&context_, owned_.get()) == REDIS_OK) (void)owned_.release();
+      if (owned_session_ && ::redisInitiateSSL(&context_, owned_session_.get()) == REDIS_OK)
+        (void)owned_session_.release();
       return ::SSL_connect(session_);
     };
-    if (!finish(connect)) return false;
-    if (result_ != 1) throw handshake_fault(*session_, name_, error_);
-    due_ = after(Time::clock::now(), command_timeout_);
+    if (!try_openssl_call(connect)) return false;
+    if (last_result_ != 1) throw handshake_failure(*session_, server_name_, last_errno_);
+    step_deadline_ = after(Time::clock::now(), command_timeout_);
     return is_handshake_done_ = true;
   }
 
   /// Sends a PING, and returns whether the write has finished. With TLS 1.3, the server accepts or
   /// refuses our certificate only after the handshake, so only a reply proves acceptance. Reading
   /// it also consumes the session tickets, which could later be mistaken for replies.
-  [[nodiscard]] bool ask() {
+  [[nodiscard]] bool send_ping() {
     constexpr std::string_view ping{"*1\r\n$4\r\nPING\r\n"};
     // Ignore a failed write. A server that refuses us may have closed the connection, and its
     // reason can still be read.
-    return is_asked_ = finish(
+    return has_sent_ping_ = try_openssl_call(
                [&] { return ::SSL_write(session_, ping.data(), static_cast<int>(ping.size())); });
   }
   /// Reads the reply to the PING without blocking, and returns false while it is incomplete.
   /// Returns true for a status, for NOAUTH, and for an error that refuses only PING. Throws Failure
   /// for any other reply, a disconnect or a timeout.
-  [[nodiscard]] bool has_verdict() {
-    while (line_.find('\n') == line_.npos && line_.size() < 4096) {
+  [[nodiscard]] bool read_ping_reply() {
+    while (ping_reply_.find('\n') == ping_reply_.npos && ping_reply_.size() < 4096) {
       std::array<char, 512> part;
-      if (!finish([&] { return ::SSL_read(session_, part.data(), static_cast<int>(part.size())); }))
+      if (!try_openssl_call(
+              [&] { return ::SSL_read(session_, part.data(), static_cast<int>(part.size())); }))
         return false;
-      if (result_ <= 0) throw handshake_fault(*session_, name_, error_);
-      line_.append(part.data(), static_cast<std::size_t>(result_));
+      if (last_result_ <= 0) throw handshake_failure(*session_, server_name_, last_errno_);
+      ping_reply_.append(part.data(), static_cast<std::size_t>(last_result_));
     }
-    if (line_.find('\n') + 1 != line_.size() || (line_.front() != '+' && line_.front() != '-')) {
+    if (ping_reply_.find('\n') + 1 != ping_reply_.size() ||
+        (ping_reply_.front() != '+' && ping_reply_.front() != '-')) {
       throw Failure{errc::protocol_error, "what answers does not speak the Redis protocol"};
     }
-    if (line_.front() == '+') return true;
+    if (ping_reply_.front() == '+') return true;
     Reply refusal;
     refusal.kind = Reply::Kind::error;
-    refusal.text = line_.substr(1, line_.size() - 3);
+    refusal.text = ping_reply_.substr(1, ping_reply_.size() - 3);
     if (!refusal.is_error("NOAUTH") && !refuses_only_ping(refusal)) throw failure_of(refusal);
     return true;
   }
 
   redisContext& context_;
-  const std::string name_;  // the name that the server's certificate must match
+  const std::string server_name_;  // the name that the server's certificate must match
   const milliseconds command_timeout_;
-  std::unique_ptr<SSL, SslFreer> owned_;  // null once hiredis owns the session
+  std::unique_ptr<SSL, SslFreer> owned_session_;  // null once hiredis owns the session
   SSL* session_ = nullptr;
-  /// Whether the handshake is complete, and whether the PING has been sent.
-  bool is_handshake_done_ = false, is_asked_ = false;
-  std::string line_;  // the reply to the PING, as far as it has arrived
-  short events_ = POLLOUT;
-  Time due_;
-  int result_ = 0, error_ = 0;  // the result and errno of the latest OpenSSL call
+  bool is_handshake_done_ = false, has_sent_ping_ = false;
+  std::string ping_reply_;  // the reply to the PING, as far as it has arrived
+  short poll_events_ = POLLOUT;
+  Time step_deadline_;
+  int last_result_ = 0, last_errno_ = 0;  // the result and errno of the latest OpenSSL call
 };
 
 /// Does nothing, because this build supports TLS. In a build without TLS, it throws Failure.
@@ -338,16 +342,12 @@ struct TlsSettings {};
 /// A stand-in that lets PendingConnection compile in a build without TLS. It is never used, because
 /// require_tls() throws first.
 struct TlsHandshake : Pinned {
-  /// Does nothing, because this build has no TLS.
   TlsHandshake(redisContext&, const Endpoint&, const TlsSettings&) {}
 
-  /// Does nothing and returns true, because this build has no TLS.
   [[nodiscard]] static bool advance() { return true; }
 
-  /// Returns an empty pollfd, because this build has no TLS.
   [[nodiscard]] static pollfd polled() noexcept { return {}; }
 
-  /// Returns `never`, because this build has no TLS.
   [[nodiscard]] static Time due() noexcept { return never; }
 };
 
@@ -371,9 +371,9 @@ struct AuthMaterial {
   }
 };
 /// The background task that loads AuthMaterial for all connections that are opened while it runs.
-/// `prepared` is valid once the task has succeeded.
+/// `material` is valid once the task has succeeded.
 struct AuthLoadTask : BackgroundTask {
-  AuthMaterial prepared;
+  AuthMaterial material;
 };
 
 }  // namespace redis_lock::detail

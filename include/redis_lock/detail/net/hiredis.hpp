@@ -93,15 +93,15 @@ inline void clear_openssl_errors() {
 class OpensslUse : Pinned {
  public:
   /// If `may_use` is true, counts the calling thread among those for which exit() waits.
-  explicit OpensslUse(bool may_use) : may_use_(may_use) {
-    if (may_use) ++threads_;
+  explicit OpensslUse(bool may_use) : may_use_openssl_(may_use) {
+    if (may_use) ++guarded_threads_;
   }
   ~OpensslUse() {
-    if (!may_use_) return;
+    if (!may_use_openssl_) return;
     const OpensslCall no_fork;
     // Free this thread's OpenSSL state now. When the thread ends, OpenSSL may have shut down.
     ::OPENSSL_thread_stop();
-    --threads_;
+    --guarded_threads_;
   }
 
   /// Makes exit() wait for the guarded threads. Call it after OpenSSL is initialized, because exit
@@ -113,17 +113,18 @@ class OpensslUse : Pinned {
     static std::atomic<bool> is_registered{false};
     if (is_registered.exchange(true)) return;
     system::ExitFunctions::add([] {
-      for (int i = 0; i < 300 && threads_ > 0; ++i)
+      for (int i = 0; i < 300 && guarded_threads_ > 0; ++i)
         std::this_thread::sleep_for(std::chrono::milliseconds{10});
     });
   }
 
  private:
-  static inline std::atomic<int> threads_{0};
+  static inline std::atomic<int> guarded_threads_{0};
   /// Resets the count in a forked child, which has none of its parent's other threads.
-  static inline const int registered_ = system::at_fork_in_child([] { threads_ = 0; });
+  static inline const int fork_handler_registered_ =
+      system::at_fork_in_child([] { guarded_threads_ = 0; });
 
-  const bool may_use_;
+  const bool may_use_openssl_;
 };
 
 #else
@@ -136,7 +137,6 @@ inline void clear_openssl_errors() {}
 
 /// A guard that does nothing, because this build has no TLS.
 struct OpensslUse : Pinned {
-  /// Does nothing, because this build has no TLS.
   explicit OpensslUse(bool) noexcept {}
 };
 
@@ -171,7 +171,7 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
 /// Returns the failure, with the message `text`, for a connection that the server has closed. Adds
 /// a hint about TLS if nothing was ever received over plain TCP, because a server that expects TLS
 /// disconnects without a reply when it reads a plain command.
-[[nodiscard]] inline Failure failure_of_end(const redisContext& context, std::string text) {
+[[nodiscard]] inline Failure failure_of_disconnect(const redisContext& context, std::string text) {
   if (is_plain(context) && system::is_tcp(context.fd)) {
     auto* const buffer = context.reader->buf;  // has no capacity until something has been received
     if (buffer && ::sdslen(buffer) + ::sdsavail(buffer) == 0)
@@ -181,7 +181,7 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
 }
 
 /// Returns the transient timed_out failure for an overdue reply.
-[[nodiscard]] inline Failure no_reply() {
+[[nodiscard]] inline Failure reply_timeout_failure() {
   return {errc::timed_out, "no answer within the timeout", Failure::Kind::transient};
 }
 
@@ -200,12 +200,12 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
   const std::string text = context.errstr;
   switch (context.err) {
     case REDIS_ERR_IO:
-      if (is_timeout(error)) return no_reply();
-      if (error == ECONNRESET) return failure_of_end(context, text);
+      if (is_timeout(error)) return reply_timeout_failure();
+      if (error == ECONNRESET) return failure_of_disconnect(context, text);
       break;
-    case REDIS_ERR_EOF: return failure_of_end(context, text);
+    case REDIS_ERR_EOF: return failure_of_disconnect(context, text);
 #ifdef REDIS_ERR_TIMEOUT
-    case REDIS_ERR_TIMEOUT: return no_reply();  // on Windows
+    case REDIS_ERR_TIMEOUT: return reply_timeout_failure();  // on Windows
 #endif
     case REDIS_ERR_PROTOCOL:
       if (text.find(R"("\x15")") != text.npos) {  // the first byte of a TLS alert
@@ -252,8 +252,8 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
 /// Blocks until `socket` is ready for `events`, and returns true. Returns false if `time` is
 /// reached or `cancellation` is requested first. `cancellation` may be null. Throws Failure if
 /// poll(2) fails.
-[[nodiscard]] inline bool is_ready(system::Socket socket, short events, Time time,
-                                   Cancellation* cancellation = nullptr) {
+[[nodiscard]] inline bool wait_until_ready(system::Socket socket, short events, Time time,
+                                           Cancellation* cancellation = nullptr) {
   constexpr milliseconds poll_interval{20};
   const auto wake_up = cancellation ? cancellation->descriptor() : system::no_socket;
   for (;;) {
@@ -303,7 +303,7 @@ inline bool flush_hiredis(redisContext& context) {
 inline void send_through_hiredis(redisContext& context, std::string_view bytes, Time deadline) {
   append_to_hiredis(context, bytes);
   while (!flush_hiredis(context)) {
-    if (!is_ready(context.fd, POLLOUT, deadline)) throw no_reply();
+    if (!wait_until_ready(context.fd, POLLOUT, deadline)) throw reply_timeout_failure();
   }
 }
 
@@ -535,7 +535,7 @@ inline void shrink_buffer(redisReader& reader) {
 /// Reads up to 4096 bytes from a socket without TLS into the buffer of hiredis, without blocking.
 /// Returns the result of recv(): the number of bytes, 0 if the peer has closed the connection, or
 /// -1 with errno set. Throws Failure if hiredis cannot store the bytes.
-inline auto feed(redisContext& context) {
+inline auto recv_into_reader(redisContext& context) {
   std::array<char, 4096> bytes;
   const auto count = system::recv(context.fd, bytes.data(), bytes.size(), system::no_wait);
   const bool has_data = count > 0;
@@ -547,7 +547,7 @@ inline auto feed(redisContext& context) {
 
 /// Returns whether the peer has closed this idle connection, or has sent unsolicited bytes. Does
 /// not block, and consumes nothing.
-[[nodiscard]] inline bool is_stale(const redisContext& context) noexcept {
+[[nodiscard]] inline bool has_input_or_end(const redisContext& context) noexcept {
   const PthreadCancelGuard no_cancellation;
   char byte = 0;
   return system::recv(context.fd, &byte, 1, MSG_PEEK | system::no_wait) >= 0 || (errno != EAGAIN);
@@ -569,27 +569,27 @@ inline bool receive_some(redisContext& context) {
     read_by_hiredis(context);
     return false;
   }
-  const auto count = feed(context);
+  const auto count = recv_into_reader(context);
   if (count == 0) {
-    throw failure_of_end(context, "Server closed the connection");
+    throw failure_of_disconnect(context, "Server closed the connection");
   }
   if (count < 0 && errno == ECONNRESET)
-    throw failure_of_end(context, system::message_of(ECONNRESET));
+    throw failure_of_disconnect(context, system::message_of(ECONNRESET));
   if (count < 0 && errno != EAGAIN && errno != EINTR) throw failure_of_socket(errno);
   return count > 0;
 }
 
 /// Returns whether the read buffer holds unparsed bytes other than a push message. If no reply is
 /// pending, the peer has then sent more than was requested.
-[[nodiscard]] inline bool has_more(const redisContext& context) {
+[[nodiscard]] inline bool has_unparsed_bytes(const redisContext& context) {
   return context.reader->pos < context.reader->len && !is_at_push(context);
 }
 
 /// Returns whether the owner of a borrowed context has unsent commands or unread replies in its
 /// buffers. The library would mistake those replies for its own.
-[[nodiscard]] inline bool is_busy(const redisContext& context) {
+[[nodiscard]] inline bool has_owner_commands_in_flight(const redisContext& context) {
   const bool is_reading = context.reader->ridx >= 0 && !is_at_push(context);  // partly parsed
-  return ::sdslen(context.obuf) > 0 || has_more(context) || is_reading;
+  return ::sdslen(context.obuf) > 0 || has_unparsed_bytes(context) || is_reading;
 }
 
 /// Shuts down a borrowed context that has pending replies, and puts it into hiredis's error state.

@@ -19,8 +19,8 @@ namespace redis_lock::detail {
 inline constexpr milliseconds default_idle_timeout{60'000};
 
 /// A list of idle connections, by age. Drops those beyond `max_idle`, and those that have been idle
-/// for `idle_timeout`. Never drops a reserved connection, or one with pending replies. Safe to share
-/// between threads.
+/// for `idle_timeout`. Never drops a reserved connection, or one with pending replies. Safe to
+/// share between threads.
 class IdleConnections {
  public:
   /// A pooled connection, and the time since which it has been idle.
@@ -64,7 +64,7 @@ class IdleConnections {
 
   /// Adds a connection that was last used at `idle.since`. Then closes the connections that have
   /// been idle for too long, and the oldest ones if the pool has too many.
-  void keep(Idle idle) {
+  void add(Idle idle) {
     std::vector<Idle> superfluous;  // closed after the mutex is released
     const std::lock_guard guard{mutex_};
     // If the insertion runs out of memory, `idle` is destroyed after the mutex is released. That
@@ -81,13 +81,14 @@ class IdleConnections {
     std::vector<Idle> superfluous;
     const std::lock_guard guard{mutex_};
     take_superfluous(Time::clock::now(), superfluous);
-    is_scheduled_ = !idle_.empty();
+    is_cleanup_scheduled_ = !idle_.empty();
     return idle_.empty() ? never : idle_.front().since + idle_timeout_;
   }
   /// Returns true if no call of close_superfluous() is scheduled. The caller must then schedule one
   /// for idle_timeout() from now.
-  [[nodiscard]] bool claim_scheduling() noexcept {
-    return !is_scheduled_.load(std::memory_order_relaxed) && !is_scheduled_.exchange(true);
+  [[nodiscard]] bool claim_cleanup_scheduling() noexcept {
+    return !is_cleanup_scheduled_.load(std::memory_order_relaxed) &&
+           !is_cleanup_scheduled_.exchange(true);
   }
 
  private:
@@ -111,9 +112,9 @@ class IdleConnections {
 
   const std::size_t max_idle_;
   const milliseconds idle_timeout_;
-  std::mutex mutex_;                       // guards idle_
-  std::vector<Idle> idle_;                 // sorted by `since`, the oldest first
-  std::atomic<bool> is_scheduled_{false};  // true while close_superfluous() is scheduled
+  std::mutex mutex_;                               // guards idle_
+  std::vector<Idle> idle_;                         // sorted by `since`, the oldest first
+  std::atomic<bool> is_cleanup_scheduled_{false};  // true while close_superfluous() is scheduled
 };
 
 }  // namespace redis_lock::detail

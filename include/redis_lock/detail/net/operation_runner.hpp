@@ -23,7 +23,8 @@
 namespace redis_lock::detail {
 
 /// Runs blocking operations with reconnects and retries, and owns the Connector and the
-/// ConnectionPool that they use. AsyncOperation does the same without blocking, with the same parts.
+/// ConnectionPool that they use. AsyncOperation does the same without blocking, with the same
+/// parts.
 ///
 /// The runner never decides who holds a lock, and does not know whether an operation is safe to
 /// repeat. The operation must ensure that itself.
@@ -48,7 +49,7 @@ class OperationRunner final : private Redirector {
       return pool_.take(limits.slot, limits.is_for_holder ? Choice::any : Choice::unreserved);
     };
     const auto connect = [&] {
-      return connector_->connect(limits.slot, retries.begin_to_connect(), limits.cancellation);
+      return connector_->connect(limits.slot, retries.begin_connecting(), limits.cancellation);
     };
     auto connection = take_idle();
     bool doubts_reserved = false;
@@ -62,7 +63,7 @@ class OperationRunner final : private Redirector {
             connection = take_idle();
             if (!connection) connection = connect();
           }
-          assign(*connection, limits);
+          prepare_connection(*connection, limits);
           auto result = work(*connection);
           outages_.end(connection->server());
           if (doubts_reserved) pool_.replace_reserved(*connection);
@@ -71,7 +72,7 @@ class OperationRunner final : private Redirector {
         } catch (const Failure& failure) {
           if (connection) pool_.report_failure(*connection, failure);
           doubts_reserved = connection && pool_.doubts_reserved(*connection, failure);
-          if (const auto last = retries.failed(failure, connection.get())) throw Failure{*last};
+          if (const auto last = retries.on_failure(failure, connection.get())) throw Failure{*last};
           takes_idle = !connection || is_connection_limit(failure);
         }
         pool_.give_back(std::exchange(connection, nullptr));
@@ -88,7 +89,7 @@ class OperationRunner final : private Redirector {
   }
 
   /// Prepares `connection` for an attempt of the operation that has these `limits`.
-  void assign(Connection& connection, const OperationLimits& limits) {
+  void prepare_connection(Connection& connection, const OperationLimits& limits) {
     connection.set_owner(pool_);
     connection.begin_operation({limits.deadline.at(), limits.cancellation, limits.monitored_wait,
                                 limits.slot, topology().is_cluster() ? this : nullptr,
@@ -101,19 +102,20 @@ class OperationRunner final : private Redirector {
   [[nodiscard]] Outages& outages() noexcept { return outages_; }
 
  private:
-  [[nodiscard]] std::optional<Resend> redirected(const Address& asked, const Commands& commands,
-                                                 Replies& replies) override {
-    return topology().redirected(asked, commands, replies);
+  [[nodiscard]] std::optional<Resend> handle_redirects(const Address& asked,
+                                                       const Commands& commands,
+                                                       Replies& replies) override {
+    return topology().handle_redirects(asked, commands, replies);
   }
 
   void send_to_ask_target(const Resend& resend, Replies& replies, milliseconds wait) override {
     auto target = pool_.take_ask_target(resend.server());
     if (!target)
-      target =
-          connector_->finish(connector_->begin_to(Connector::Purpose::ask_target, resend.server()));
+      target = connector_->wait_until_open(
+          connector_->begin_connect_to(Connector::Purpose::ask_target, resend.server()));
     try {
-      auto again = target->exchange(resend.commands(), resend.longest_wait(wait));
-      resend.replace(replies, again);
+      auto again = target->exchange(resend.commands(), resend.block_time(wait));
+      resend.merge_replies(replies, again);
     } catch (const Failure& failure) {
       pool_.give_back(std::move(target));
       throw topology().ask_target_failed(resend.server(), failure);

@@ -19,7 +19,7 @@ namespace redis_lock::detail {
 /// connections but does not reply. A load balancer makes every restart look like that, so a user
 /// who has asked for more than the default time gets all of it. Otherwise the operation fails as
 /// soon as a new connection is unresponsive, too.
-[[nodiscard]] inline bool retries_silence(milliseconds retry_for) {
+[[nodiscard]] inline bool retries_unresponsive_server(milliseconds retry_for) {
   return retry_for > Endpoint{}.retry_for;
 }
 
@@ -42,9 +42,9 @@ class Outages : Pinned {
   /// existing record is kept, unless it was for a lost lock and this one is not.
   void begin(const Address& server, const Failure& failure, bool is_lost) noexcept try {
     const std::lock_guard guard{mutex_};
-    if (const auto outage = find(server); outage == all_.end()) {
-      all_.push_back({server, failure.unshared(), is_lost});
-    } else if (outage->is_only_for_lost && !is_lost) {
+    if (const auto outage = find(server); outage == outages_.end()) {
+      outages_.push_back({server, failure.unshared(), is_lost});
+    } else if (outage->only_lost_locks_failed && !is_lost) {
       *outage = {server, failure.unshared(), false};
     }
     has_any_ = true;
@@ -56,8 +56,8 @@ class Outages : Pinned {
   void end(const Address& server) noexcept {
     if (!has_any()) return;
     const std::lock_guard guard{mutex_};
-    if (const auto outage = find(server); outage != all_.end()) all_.erase(outage);
-    has_any_ = !all_.empty();
+    if (const auto outage = find(server); outage != outages_.end()) outages_.erase(outage);
+    has_any_ = !outages_.empty();
   }
 
   /// Returns whether any server has an outage. Takes no mutex.
@@ -69,7 +69,7 @@ class Outages : Pinned {
   void throw_if_down(const Address& server, bool is_lost) {
     const std::lock_guard guard{mutex_};
     const auto outage = find(server);
-    if (outage != all_.end() && (is_lost || !outage->is_only_for_lost))
+    if (outage != outages_.end() && (is_lost || !outage->only_lost_locks_failed))
       throw outage->failure.unshared();
   }
 
@@ -77,19 +77,19 @@ class Outages : Pinned {
   struct Outage {
     Address server;
     Failure failure;
-    bool is_only_for_lost;  // true while only releases of lost locks have given up
+    bool only_lost_locks_failed;  // true while only releases of lost locks have given up
   };
   using List = std::vector<Outage>;
 
-  /// Returns the outage of `server`, or all_.end() if it has none. Needs mutex_.
+  /// Returns the outage of `server`, or outages_.end() if it has none. Needs mutex_.
   [[nodiscard]] List::iterator find(const Address& server) noexcept {
-    return std::find_if(all_.begin(), all_.end(),
+    return std::find_if(outages_.begin(), outages_.end(),
                         [&](const auto& outage) { return outage.server == server; });
   }
 
-  std::atomic<bool> has_any_{false};  // whether all_ has an element
-  std::mutex mutex_;                  // guards all_
-  List all_;
+  std::atomic<bool> has_any_{false};  // whether outages_ has an element
+  std::mutex mutex_;                  // guards outages_
+  List outages_;
 };
 
 }  // namespace redis_lock::detail

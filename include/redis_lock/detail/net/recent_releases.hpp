@@ -26,33 +26,33 @@ class RecentReleases : Pinned {
   /// Creates an empty record. Repeated releases go into `queue`, which must outlive this object.
   explicit RecentReleases(ReleaseQueue& queue) : queue_(queue) {}
 
-  /// Returns the number of failovers so far, counted as the calls of resend().
-  [[nodiscard]] unsigned failovers() const noexcept { return failovers_; }
+  /// Returns the number of failovers so far, counted as the calls of repeat_all().
+  [[nodiscard]] unsigned failover_count() const noexcept { return failover_count_; }
 
   /// Records a release that has been sent or queued. `needed_until` is when the lease of the id has
-  /// certainly expired. `failovers` is what failovers() returned before the release was sent. If
-  /// that count has changed, the old master may have confirmed the release, so it is repeated
+  /// certainly expired. `failovers` is what failover_count() returned before the release was sent.
+  /// If that count has changed, the old master may have confirmed the release, so it is repeated
   /// immediately.
   void add(const ReleaseTarget& target, Time needed_until, unsigned failovers) noexcept try {
     const auto now = Time::clock::now();
     {
       const std::lock_guard guard{mutex_};
       while (!entries_.empty() &&
-             (entries_.size() >= max_entries || entries_.front().at < now - window))
+             (entries_.size() >= max_entries || entries_.front().at < now - retention_time))
         entries_.pop_front();
       entries_.push_back({target, now, needed_until});
-      if (failovers == failovers_) return;
+      if (failovers == failover_count_) return;
     }
     repeat({target, now, needed_until});
   } catch (const std::exception&) {  // out of memory: at worst, the lock stays until it expires
   }
 
   /// Queues all recorded releases again, because another server has become the master.
-  void resend() {
+  void repeat_all() {
     std::deque<Entry> all;
     {
       const std::lock_guard guard{mutex_};
-      ++failovers_;
+      ++failover_count_;
       all.swap(entries_);
     }
     const auto now = Time::clock::now();
@@ -77,7 +77,7 @@ class RecentReleases : Pinned {
 
   /// How far the record reaches back from the latest release. The leading sentinel announces a
   /// promotion after about 1 s, and the others up to 2 s later.
-  static constexpr milliseconds window{5000};
+  static constexpr milliseconds retention_time{5000};
   /// The most releases that are recorded. Each takes about 200 bytes.
   static constexpr std::size_t max_entries = 100'000;
 
@@ -89,9 +89,9 @@ class RecentReleases : Pinned {
   }
 
   ReleaseQueue& queue_;
-  std::mutex mutex_;           // guards entries_, and changes of failovers_
+  std::mutex mutex_;           // guards entries_, and changes of failover_count_
   std::deque<Entry> entries_;  // the oldest first
-  std::atomic<unsigned> failovers_{0};
+  std::atomic<unsigned> failover_count_{0};
 };
 
 }  // namespace redis_lock::detail

@@ -33,8 +33,8 @@ struct FlushTimes {
   milliseconds resending{1000};  // for the queued releases; with zero, they are not sent
 };
 
-/// Sends the releases of one Client, and keeps each until Redis has confirmed it. A release that got
-/// lost would leave its lock taken until the lease expires.
+/// Sends the releases of one Client, and keeps each until Redis has confirmed it. A release that
+/// got lost would leave its lock taken until the lease expires.
 ///
 ///   entry                 sends                        used for
 ///   --------------------  ---------------------------  ----------------------------------------
@@ -43,22 +43,22 @@ struct FlushTimes {
 ///   send_later()          from the queue               that unlock(), if no connection is idle
 ///   send_after_attempt()  on the attempt's connection  an attempt whose outcome is unknown
 ///
-/// A release that is sent without waiting stays with its connection. The next user of the connection
-/// reads the reply, or else the ConnectionPool does. If the server refuses the release for now, or
-/// if the connection fails, the pool passes the release to send_later().
+/// A release that is sent without waiting stays with its connection. The next user of the
+/// connection reads the reply, or else the ConnectionPool does. If the server refuses the release
+/// for now, or if the connection fails, the pool passes the release to send_later().
 ///
-/// From the queue, the I/O loop resends a release every 0.1 to 1 s, until Redis confirms it, refuses
-/// it permanently, or its lease has been over for 10 minutes: see ReleaseQueue. With Sentinel, even
-/// confirmed releases are repeated after a failover: see RecentReleases.
+/// From the queue, the I/O loop resends a release every 0.1 to 1 s, until Redis confirms it,
+/// refuses it permanently, or its lease has been over for 10 minutes: see ReleaseQueue. With
+/// Sentinel, even confirmed releases are repeated after a failover: see RecentReleases.
 ///
 /// A release must run after its attempt. Otherwise it finds nothing, and the attempt then takes the
 /// lock for a whole lease. Only one connection keeps commands in order, so send_after_attempt()
-/// pipelines the release on the attempt's. That connection may be dead, so a copy is queued too. The
-/// copy can overtake the attempt. If Redis replies that the id holds nothing, the copy is therefore
-/// sent once more, which gives the attempt another round trip to arrive.
+/// pipelines the release on the attempt's. That connection may be dead, so a copy is queued too.
+/// The copy can overtake the attempt. If Redis replies that the id holds nothing, the copy is
+/// therefore sent once more, which gives the attempt another round trip to arrive.
 ///
-/// An Acquisition and a QuorumLock may write a release among their own commands, for the sake of that
-/// order. If it gets no reply, it continues here. Only a borrowed context has no outbox.
+/// An Acquisition and a QuorumLock may write a release among their own commands, for the sake of
+/// that order. If it gets no reply, it continues here. Only a borrowed context has no outbox.
 ///
 /// Threads. Safe to share between threads.
 class ReleaseOutbox : Pinned {
@@ -66,15 +66,15 @@ class ReleaseOutbox : Pinned {
   /// Registers a ReleaseSender with `loop`, but does not start the loop. The arguments must outlive
   /// this object.
   ReleaseOutbox(OperationRunner& runner, Loop& loop) : runner_(runner), loop_(loop) {
-    if (runner.topology().endpoint().sentinel) recent_.emplace(queue_);
+    if (runner.topology().endpoint().sentinel) recent_releases_.emplace(queue_);
     loop_.add(sender_);
   }
 
-  /// Sends the release of `target`, and blocks until it can return the result. If that fails, throws
-  /// Failure, and queues the release unless the refusal is permanent.
+  /// Sends the release of `target`, and blocks until it can return the result. If that fails,
+  /// throws Failure, and queues the release unless the refusal is permanent.
   ///
-  /// `lease` is the longest time for which the key may remain. `is_lost` is true if the lock is known
-  /// to be lost: see Outages. `commands` is a scratch buffer.
+  /// `lease` is the longest time for which the key may remain. `is_lost` is true if the lock is
+  /// known to be lost: see Outages. `commands` is a scratch buffer.
   [[nodiscard]] ScriptResult send_and_wait(const std::shared_ptr<const ReleaseTarget>& target,
                                            milliseconds lease, bool is_lost, OperationLimits limits,
                                            Commands& commands) {
@@ -84,11 +84,12 @@ class ReleaseOutbox : Pinned {
     limits.last = &last;
     PendingRelease release{target, never};
     const auto run = [&](Connection& connection) { return release.run(connection, commands); };
-    const auto failovers = recent_ ? recent_->failovers() : 0;
+    const auto failovers = recent_releases_ ? recent_releases_->failover_count() : 0;
     try {
       if (outages.has_any()) outages.throw_if_down(server(), is_lost);
       const auto result = runner_.perform(limits, FunctionRef<ScriptResult(Connection&)>{run});
-      if (recent_) recent_->add(*target, after(Time::clock::now(), lease), failovers);
+      if (recent_releases_)
+        recent_releases_->add(*target, after(Time::clock::now(), lease), failovers);
       return result;
     } catch (const Failure& failure) {
       if (failure.is_transient()) {
@@ -110,9 +111,9 @@ class ReleaseOutbox : Pinned {
     if (!start_loop()) return false;
     auto& pool = runner_.pool();
     auto connection = pool.take(runner_.topology().slot_of(key), ConnectionPool::Choice::any);
-    const bool may_send = connection && connection->may_defer();
+    const bool may_send = connection && connection->may_defer_release();
     try {
-      if (may_send) connection->defer(remembered(make()));
+      if (may_send) connection->send_deferred_release(recorded_as_recent(make()));
     } catch (const Failure&) {  // the pool closes the connection, and the release is queued
     }
     pool.give_back(std::move(connection));
@@ -121,17 +122,18 @@ class ReleaseOutbox : Pinned {
 
   /// Queues `releases` for the I/O loop. A failure to send one is reported only after `retry_for`.
   void send_later(ReleaseList releases) noexcept {
-    for (auto* each = releases.first(); each && recent_; each = each->next.get()) remember(*each);
+    for (auto* each = releases.first(); each && recent_releases_; each = each->next.get())
+      record_as_recent(*each);
     queue_.add(std::move(releases),
                after(Time::clock::now(), runner_.topology().endpoint().retry_for));
   }
 
   /// Releases the id of an abandoned attempt, or of a release without a reply. Does not wait.
   ///
-  /// `connection` carried the attempt, and is null if it is closed. The attempt may still be blocked
-  /// in BLPOP there, so the connection is half-closed, which makes the server end the BLPOP. Set
-  /// `owes_signal` if the BLPOP may have taken the signal of another release: the next waiter is
-  /// then woken.
+  /// `connection` carried the attempt, and is null if it is closed. The attempt may still be
+  /// blocked in BLPOP there, so the connection is half-closed, which makes the server end the
+  /// BLPOP. Set `owes_signal` if the BLPOP may have taken the signal of another release: the next
+  /// waiter is then woken.
   void send_after_attempt(std::unique_ptr<Connection> connection, const ReleaseTarget& abandoned,
                           milliseconds lease, bool owes_signal = false) noexcept {
     const PthreadCancelGuard no_cancellation;
@@ -166,22 +168,23 @@ class ReleaseOutbox : Pinned {
     (void)schedule_sender();
   } catch (const std::exception&) {  // out of memory: the first probe opens the connection
   }
-  /// Forgets the recent releases that no failover can need, and restarts the sending if starting the
-  /// loop has failed earlier. Does not block.
+  /// Forgets the recent releases that no failover can need, and restarts the sending if starting
+  /// the loop has failed earlier. Does not block.
   void maintain() noexcept {
-    if (recent_) recent_->drop_expired();
+    if (recent_releases_) recent_releases_->drop_expired();
     if (!queue_.is_empty()) (void)schedule_sender();
   }
   /// Queues the recent releases again. Call it when Sentinel has named a new master.
-  void repeat_after_failover() { recent_->resend(); }
+  void repeat_after_failover() { recent_releases_->repeat_all(); }
 
   /// Takes the unconfirmed releases back from the I/O loop. Call it when the loop has stopped.
   void stop() noexcept { sender_->stop(); }
-  /// Reads the pending replies, and sends the queued releases once more, when the Client shuts down.
-  /// Blocks. A release whose result a caller awaits gets the usual timeouts, and the others `times`.
+  /// Reads the pending replies, and sends the queued releases once more, when the Client shuts
+  /// down. Blocks. A release whose result a caller awaits gets the usual timeouts, and the others
+  /// `times`.
   void flush(const FlushTimes& times) noexcept try {
     runner_.pool().drain_all(times.reading);
-    if (queue_.hurry()) {
+    if (queue_.make_all_due()) {
       send_due_releases(never);
     } else if (times.resending > milliseconds::zero()) {
       send_due_releases(after(Time::clock::now(), times.resending));
@@ -193,20 +196,22 @@ class ReleaseOutbox : Pinned {
   [[nodiscard]] bool is_sending() const noexcept { return sender_->is_busy(); }
 
  private:
-  /// Writes `signal`, which may be null, and `release` after the commands that `connection` has sent.
+  /// Writes `signal`, which may be null, and `release` after the commands that `connection` has
+  /// sent.
   static void pipeline_after_attempt(Connection& connection, ReleasePtr signal,
                                      ReleasePtr release) try {
-    if (signal) connection.defer(std::move(signal));
-    connection.defer(std::move(release));
-    if (!connection.is_reserved()) connection.end_sending();  // the reserved one carries no BLPOP
-  } catch (const Failure&) {  // the server has closed the connection
+    if (signal) connection.send_deferred_release(std::move(signal));
+    connection.send_deferred_release(std::move(release));
+    if (!connection.is_reserved()) connection.half_close();  // the reserved one carries no BLPOP
+  } catch (const Failure&) {                                 // the server has closed the connection
   }
 
-  void remember(const PendingRelease& release) noexcept {
-    recent_->add(release.release_target(), release.needed_until(), recent_->failovers());
+  void record_as_recent(const PendingRelease& release) noexcept {
+    recent_releases_->add(release.release_target(), release.needed_until(),
+                          recent_releases_->failover_count());
   }
-  [[nodiscard]] ReleasePtr remembered(ReleasePtr release) noexcept {
-    if (recent_) remember(*release);
+  [[nodiscard]] ReleasePtr recorded_as_recent(ReleasePtr release) noexcept {
+    if (recent_releases_) record_as_recent(*release);
     return release;
   }
 
@@ -246,7 +251,7 @@ class ReleaseOutbox : Pinned {
         failure = why.unshared();
       } catch (const std::exception&) {  // out of memory: the releases stay queued
       }
-      drive.end(failure);
+      drive.requeue_unfinished(failure);
     }
   } catch (const std::exception&) {  // out of memory
   }
@@ -255,7 +260,7 @@ class ReleaseOutbox : Pinned {
   Loop& loop_;
   ReleaseQueue queue_{[this] { (void)schedule_sender(); }};
   const std::shared_ptr<ReleaseSender> sender_ = new_shared<ReleaseSender>(queue_, runner_, loop_);
-  std::optional<RecentReleases> recent_;  // empty without Sentinel
+  std::optional<RecentReleases> recent_releases_;  // empty without Sentinel
 };
 
 }  // namespace redis_lock::detail

@@ -31,8 +31,8 @@
 namespace redis_lock::detail {
 
 /// The driver that sends the due releases of a ReleaseQueue to one server, up to 1000 in one write.
-/// Releases that become due meanwhile go out in the next write. Call end() when the operation has
-/// finished, whether or not it succeeded.
+/// Releases that become due meanwhile go out in the next write. Call requeue_unfinished() when the
+/// operation has finished, whether or not it succeeded.
 class ReleaseDriver final : public BatchDriver {
  public:
   /// Creates the driver for one server, and takes nothing from `queue` yet. `slot` is the slot of a
@@ -50,7 +50,7 @@ class ReleaseDriver final : public BatchDriver {
   /// releases from the queue. Returns the step `exchange`, or `done` if there is nothing to send.
   [[nodiscard]] Step begin(Connection& connection) override {
     server_ = connection.server();
-    sent_.add(std::move(waiting_));  // first those that were refused or must be sent again
+    sent_.add(std::move(to_resend_));  // first those that were refused or must be sent again
     sent_.add(take_due(Time::clock::now(), max_batch_size));
     commands_.clear();
     for (auto* each = sent_.first(); each; each = each->next.get()) each->add_to(commands_);
@@ -70,12 +70,12 @@ class ReleaseDriver final : public BatchDriver {
       auto outcome = PendingRelease::Outcome::again;
       if (reply.kind == Reply::Kind::other) {  // the command was redirected to a server that failed
         refusal.emplace(errc::connection_failed, "no answer", Failure::Kind::transient);
-      } else if (release->completes(reply)) {
+      } else if (release->accept_as_result(reply)) {
         outcome = release->on_reply(reply, release->is_repeated());
       }
       if (outcome == PendingRelease::Outcome::refused)
         refusal.emplace(errc::server_error, reply.text, Failure::Kind::transient);
-      (outcome == PendingRelease::Outcome::ended ? ended_ : waiting_).add(sent_.take());
+      (outcome == PendingRelease::Outcome::ended ? ended_ : to_resend_).add(sent_.take());
     }
     if (refusal) throw Failure{*refusal};  // there may have been a failover
     return begin(connection);
@@ -86,18 +86,18 @@ class ReleaseDriver final : public BatchDriver {
   /// `failure` is the reason why the server was unreachable or refused the releases. It is empty if
   /// the operation succeeded, was abandoned, or ran out of memory. After a final failure, the
   /// releases are reported as failed and are not retried.
-  void end(const std::optional<Failure>& failure) noexcept {
+  void requeue_unfinished(const std::optional<Failure>& failure) noexcept {
     if (is_complete_) return;
     const auto now = Time::clock::now();
-    waiting_.add(std::move(sent_));
-    waiting_.add(take_due(now, std::numeric_limits<std::size_t>::max()));
-    if (!waiting_.first()) return;
-    const auto next = after(now, waiting_.first()->pauses.next());
+    to_resend_.add(std::move(sent_));
+    to_resend_.add(take_due(now, std::numeric_limits<std::size_t>::max()));
+    if (!to_resend_.first()) return;
+    const auto next = after(now, to_resend_.first()->backoff.next());
     ReleaseList later;
-    while (auto release = waiting_.take()) {
+    while (auto release = to_resend_.take()) {
       const bool is_final = failure && !failure->is_transient();
       if (failure && (is_final || now >= release->report_at)) {
-        release->failed(*failure);
+        release->on_failure(*failure);
         release->report_at = never;
       }
       release->next_attempt = next;
@@ -127,7 +127,7 @@ class ReleaseDriver final : public BatchDriver {
   /// The releases whose commands are in commands_, in the same order.
   ReleaseList sent_;
   /// The releases that must be sent again in the next write.
-  ReleaseList waiting_;
+  ReleaseList to_resend_;
   /// The finished releases. Their callbacks may own the last reference to the Client, so they are
   /// kept until this driver is destroyed.
   ReleaseList ended_;
@@ -191,37 +191,36 @@ class ReleaseSender final : public Loop::Job {
     /// Prepares a batch for the server of `slot`. Sends nothing until advance().
     ReleaseBatch(ReleaseSender& sender, Slot slot)
         : sender_(sender),
-          drive_(sender.queue_, sender.topology_, slot),
-          operation_(sender.runner_, sender.loop_, *this, drive_,
+          driver_(sender.queue_, sender.topology_, slot),
+          operation_(sender.runner_, sender.loop_, *this, driver_,
                      {milliseconds::zero(), never, nullptr, slot}) {}
 
     /// Continues the batch without blocking. Once it has finished, returns its unconfirmed releases
     /// to the queue, removes the batch, and schedules the ReleaseSender.
     void advance() noexcept override {
-      if (!operation_.finish()) return;
-      drive_.end(operation_.failure());
+      if (!operation_.advance_and_clean_up()) return;
+      driver_.requeue_unfinished(operation_.failure());
       sender_.running_batches_.end(*this);
       sender_.loop_.schedule(sender_);
     }
     /// Aborts the batch, and returns its unconfirmed releases to the queue.
     void give_up() noexcept {
-      operation_.give_up();
-      drive_.end(std::nullopt);
+      operation_.stop_and_give_back();
+      driver_.requeue_unfinished(std::nullopt);
     }
 
     /// Returns the server to which this batch goes, as far as it is known.
-    [[nodiscard]] const Address& server() const noexcept { return drive_.server(); }
+    [[nodiscard]] const Address& server() const noexcept { return driver_.server(); }
 
    private:
     ReleaseSender& sender_;
-    ReleaseDriver drive_;
+    ReleaseDriver driver_;
     AsyncOperation<BatchDriver&> operation_;
   };
 
   /// How often to check for a release that is due, but cannot be sent yet.
   static constexpr milliseconds poll_interval{100};
 
-  /// Returns whether a batch for this server is in progress.
   [[nodiscard]] bool has_batch_for(const Address& server) const {
     const auto& all = running_batches_.all();
     return std::any_of(all.begin(), all.end(),

@@ -1,6 +1,7 @@
 #pragma once
 
-// Waiting for replies on one socket, and what is sent meanwhile to keep a long wait alive and exact.
+// Waiting for replies on one socket, and what is sent meanwhile to keep a long wait alive and
+// exact.
 
 #include <hiredis/hiredis.h>
 
@@ -22,26 +23,27 @@ namespace redis_lock::detail {
 /// an idle server is up to 100 ms late. An empty line gets no reply, but triggers an iteration.
 /// KeyDB also needs one before it runs the commands that were pipelined after the blocking command.
 struct Nudge {
-  Time at = never;                         // when to send the next nudge; `never` for none
-  Time::duration pause = milliseconds{2};  // the delay after the next nudge; doubles each time
+  Time at = never;                              // when to send the next nudge; `never` for none
+  Time::duration next_delay = milliseconds{2};  // the delay after the next nudge; doubles each time
 
-  /// Brings the next nudge forward to `now + pause`, unless it is due earlier or no nudge is
+  /// Brings the next nudge forward to `now + next_delay`, unless it is due earlier or no nudge is
   /// scheduled. Call it when the blocking command has ended, but the replies to the commands after
   /// it are still pending.
   void hurry(Time now) noexcept {
-    if (at != never) at = std::min(at, now + pause);
+    if (at != never) at = std::min(at, now + next_delay);
   }
 
-  /// Sends an empty line, schedules the next one for `now + pause`, and doubles `pause`. `deadline`
-  /// limits a write over TLS. Without TLS, a broken socket is noticed only when the reply is read.
+  /// Sends an empty line, schedules the next one for `now + next_delay`, and doubles `next_delay`.
+  /// `deadline` limits a write over TLS. Without TLS, a broken socket is noticed only when the
+  /// reply is read.
   void send(redisContext& context, Time now, Time deadline) {
-    at = now + pause;
-    pause *= 2;
-    write(context, deadline);
+    at = now + next_delay;
+    next_delay *= 2;
+    write_empty_line(context, deadline);
   }
   /// Writes an empty line to the server, without changing the timer. Without TLS, never blocks and
   /// ignores errors. With TLS, may block until `deadline`, and may throw Failure.
-  static void write(redisContext& context, Time deadline) {
+  static void write_empty_line(redisContext& context, Time deadline) {
     if (is_plain(context)) {
       (void)system::send(context.fd, "\r\n", 2, system::no_signal | system::no_wait);
     } else {
@@ -51,49 +53,49 @@ struct Nudge {
 };
 
 /// The keep-alive interval: the longest time for which a monitored wait sends nothing.
-inline constexpr std::chrono::seconds longest_silence{30};
+inline constexpr std::chrono::seconds keep_alive_interval{30};
 
 /// The deadline and the timers of one wait for replies.
 struct ReplyWait {
   Time deadline;
   /// If true, poll() precedes each read. Otherwise the read itself blocks, and the socket's timeout
   /// ends it.
-  bool is_polled = false;
+  bool polls_before_read = false;
   /// The nudges that are sent until all replies have arrived.
   Nudge nudge{};
   Cancellation* cancellation = nullptr;
   const MonitoredWait* monitored_wait = nullptr;  // null if the wait is not monitored
   /// When to send the next keep-alive, so that no proxy or firewall drops the connection as idle.
   /// It is `never` if the wait needs none.
-  Time silent_until = never;
+  Time keep_alive_at = never;
 
   /// Returns the time at which on_timer() must be called if no reply has arrived: the time of the
   /// next nudge or of the timeout, whichever is earlier.
-  [[nodiscard]] Time due(Time now) const { return std::min(end(now), nudge.at); }
+  [[nodiscard]] Time due(Time now) const { return std::min(timeout_at(now), nudge.at); }
   /// Sends any nudge or keep-alive that is due. Throws timed_out at the deadline, and if the
   /// WaitMonitor aborts the wait.
   void on_timer(redisContext& context, Time now) {
-    if (now >= end(now)) throw no_reply();
+    if (now >= timeout_at(now)) throw reply_timeout_failure();
     if (now >= nudge.at) nudge.send(context, now, deadline);
-    if (now < silent_until) return;
-    Nudge::write(context, deadline);
-    silent_until = now + longest_silence;
+    if (now < keep_alive_at) return;
+    Nudge::write_empty_line(context, deadline);
+    keep_alive_at = now + keep_alive_interval;
   }
   /// Blocks until the socket is readable, and sends nudges and keep-alives meanwhile. Throws
   /// timed_out at the deadline, if the WaitMonitor aborts the wait, or if the wait is cancelled.
-  void block(redisContext& context) {
+  void wait_until_readable(redisContext& context) {
     do {
       const auto now = Time::clock::now();
       on_timer(context, now);
-      if (is_ready(context.fd, POLLIN, due(now), cancellation)) return;
+      if (wait_until_ready(context.fd, POLLIN, due(now), cancellation)) return;
     } while (!cancellation || !cancellation->requested());
-    throw no_reply();
+    throw reply_timeout_failure();
   }
 
  private:
   /// Returns the time at which the wait times out: the deadline, or an earlier time if the
   /// WaitMonitor trusts the connection only until then.
-  [[nodiscard]] Time end(Time now) const {
+  [[nodiscard]] Time timeout_at(Time now) const {
     return monitored_wait ? std::min(deadline, monitored_wait->trusted_until(now)) : deadline;
   }
 };
@@ -104,7 +106,8 @@ inline void read_more(redisContext& context, ReplyWait& wait) {
   // Check the deadline before each read, so that signals or trickling bytes cannot prolong the wait
   // forever.
   const bool blocks = (context.flags & REDIS_BLOCK) != 0;
-  if (wait.is_polled || !blocks || Time::clock::now() >= wait.deadline) wait.block(context);
+  if (wait.polls_before_read || !blocks || Time::clock::now() >= wait.deadline)
+    wait.wait_until_readable(context);
   read_by_hiredis(context);
 }
 

@@ -23,7 +23,7 @@ namespace redis_lock::detail {
 /// between threads.
 class Reservations : Pinned {
   struct EndHold {
-    void operator()(Reservations* reservations) const noexcept { --reservations->users_; }
+    void operator()(Reservations* reservations) const noexcept { --reservations->holds_and_waits_; }
   };
 
  public:
@@ -33,13 +33,13 @@ class Reservations : Pinned {
   /// Counts one more held lock, until the result is reset or destroyed. Reserves no connection
   /// itself.
   [[nodiscard]] Hold hold() noexcept {
-    ++users_;
+    ++holds_and_waits_;
     return Hold{this};
   }
   /// Returns whether connections must be reserved now, which is so while the Client holds a lock or
   /// has a long wait.
   [[nodiscard]] bool are_needed() const noexcept {
-    return users_.load(std::memory_order_relaxed) > 0;
+    return holds_and_waits_.load(std::memory_order_relaxed) > 0;
   }
 
   /// Reserves `connection` if the Client holds a lock or has a long wait, and no connection to the
@@ -53,7 +53,7 @@ class Reservations : Pinned {
     return true;
   }
   /// Returns whether a connection to `server` is reserved, whether it is idle or in use.
-  [[nodiscard]] bool has(const Address& server) {
+  [[nodiscard]] bool has_reserved_connection(const Address& server) {
     const std::lock_guard guard{mutex_};
     return find(server) != nullptr;
   }
@@ -69,13 +69,13 @@ class Reservations : Pinned {
     const std::lock_guard guard{mutex_};
     const auto* const reserved = find(server);
     if (!reserved) return Time::min();
-    queued_.push_back(std::move(wake));
+    queued_wakers_.push_back(std::move(wake));
     return reserved->due;
   }
   /// Calls and removes every `wake` function that queue() has registered.
   void wake_queued() noexcept {
     std::unique_lock guard{mutex_};
-    const auto queued = std::exchange(queued_, {});
+    const auto queued = std::exchange(queued_wakers_, {});
     guard.unlock();
     for (const auto& wake : queued) wake();
   }
@@ -85,7 +85,7 @@ class Reservations : Pinned {
   void add_wait(Connection& connection) {
     const std::lock_guard guard{mutex_};
     waits_.push_back(&connection);
-    ++users_;
+    ++holds_and_waits_;
     connection.set_duty(Connection::Duty::waiting);
   }
   /// Ends the reservation of `connection`, or its registration as a long wait. If a reservation
@@ -98,7 +98,7 @@ class Reservations : Pinned {
     std::unique_lock guard{mutex_};
     if (duty == Connection::Duty::waiting) {
       waits_.erase(std::find(waits_.begin(), waits_.end(), &connection));
-      --users_;
+      --holds_and_waits_;
       return;
     }
     *find(connection.server()) = reserved_.back();
@@ -132,11 +132,11 @@ class Reservations : Pinned {
     return nullptr;
   }
 
-  std::atomic<std::size_t> users_{0};  // the number of held locks and long waits
-  std::mutex mutex_;                   // guards all below
+  std::atomic<std::size_t> holds_and_waits_{0};  // the number of held locks and long waits
+  std::mutex mutex_;                             // guards all below
   std::vector<Reserved> reserved_;
   std::vector<Connection*> waits_;
-  std::vector<std::function<void()>> queued_;
+  std::vector<std::function<void()>> queued_wakers_;
 };
 
 }  // namespace redis_lock::detail

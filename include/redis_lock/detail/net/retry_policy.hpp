@@ -55,26 +55,26 @@ class RetryPolicy {
   /// Creates the policy for one operation, before its first attempt. `limits` and `connector` must
   /// outlive this object.
   RetryPolicy(const OperationLimits& limits, Connector& connector)
-      : limits_(limits), connector_(connector), retries_(limits.outage_since) {}
+      : limits_(limits), connector_(connector), retry_timer_(limits.outage_since) {}
 
   /// Records that an attempt starts to open a new connection, and returns the deadline for
-  /// connecting. Connector::begin_to_master() extends a deadline that is too close for a working
-  /// server to meet.
-  [[nodiscard]] Time begin_to_connect() {
+  /// connecting. Connector::begin_connect_to_master() extends a deadline that is too close for a
+  /// working server to meet.
+  [[nodiscard]] Time begin_connecting() {
     connecting_since_ = Time::clock::now();
     return std::min(limits_.deadline.at(), give_up_at_);
   }
 
   /// Records a failed attempt. `connection` is the connection that it used, or null if none could
   /// be opened. Returns the failure with which the operation ends, or nothing if the operation
-  /// should be retried at next_attempt_at(). After a transient failure on a connection, usually also marks
-  /// the server as suspect in the Topology.
+  /// should be retried at next_attempt_at(). After a transient failure on a connection, usually
+  /// also marks the server as suspect in the Topology.
   ///
   /// The operation ends if the failure is final, if it is cancelled, or if its deadline or
   /// `retry_for` has run out. It also ends if a server accepts a new connection but does not answer
-  /// a PING, unless a failover is possible or retries_silence() is true.
-  [[nodiscard]] std::optional<Failure> failed(const Failure& failure,
-                                              const Connection* connection) {
+  /// a PING, unless a failover is possible or retries_unresponsive_server() is true.
+  [[nodiscard]] std::optional<Failure> on_failure(const Failure& failure,
+                                                  const Connection* connection) {
     const auto now = Time::clock::now();
     // A wait that the Client itself has interrupted is retried, however short retry_for is.
     if (connection && connection->is_interrupted()) connecting_since_ = give_up_at_ = never;
@@ -83,14 +83,14 @@ class RetryPolicy {
     const bool is_timeout = failure.code() == errc::timed_out;
     if (connection && failure.is_transient() && !is_cancelled &&
         !connection->is_deadline_timeout(failure)) {
-      topology_.suspect(connection->server());
+      topology_.mark_suspect(connection->server());
       if (is_timeout && !topology_.can_fail_over()) connector_.require_ping();
     }
     const auto error = connection ? topology_.with_server_name(*connection, failure) : failure;
-    retries_.failed(connection ? connection->progress() : Progress::none, now);
+    retry_timer_.failed(connection ? connection->progress() : Progress::none, now);
     const bool is_silent = is_timeout && !connection && !topology_.can_fail_over() &&
-                           !retries_silence(limits_.retry_for);
-    if (is_new) give_up_at_ = retries_.give_up_at(limits_.retry_for);
+                           !retries_unresponsive_server(limits_.retry_for);
+    if (is_new) give_up_at_ = retry_timer_.give_up_at(limits_.retry_for);
     // After a failure on a pooled connection, one new connection is always tried, unless the
     // attempt timed out and the deadline has passed.
     const bool is_over = now >= limits_.deadline.at();
@@ -110,14 +110,14 @@ class RetryPolicy {
   [[nodiscard]] Time next_attempt_at() {
     const auto since = std::exchange(connecting_since_, never);
     if (since == never) return Time::clock::now();
-    return std::min(limits_.deadline.at(), after(since, retries_.next_pause()));
+    return std::min(limits_.deadline.at(), after(since, retry_timer_.next_pause()));
   }
 
  private:
   const OperationLimits& limits_;
   Connector& connector_;
   Topology& topology_ = connector_.topology();
-  RetryTimer retries_;
+  RetryTimer retry_timer_;
   /// When the current attempt began to connect, or `never` if it uses a pooled connection.
   Time connecting_since_ = never;
   /// When `retry_for` runs out. It is `never` until an attempt on a new connection has failed.

@@ -58,7 +58,7 @@ class BackgroundTask : Pinned {
   /// Runs `work()` on the calling thread, records its outcome, and ends the task. Does not rethrow
   /// a Failure or a std::exception from `work`: expect_success() reports it.
   void run(const Work& work) {
-    const Ending ending{*this};  // ends the task even if pthread_cancel() ends the thread
+    const EndGuard ending{*this};  // ends the task even if pthread_cancel() ends the thread
     try {
       try {
         work();
@@ -73,7 +73,7 @@ class BackgroundTask : Pinned {
   /// Ends a task that does not use run(). The task fails with `failure`, or succeeds if that is
   /// empty.
   void end(std::optional<Failure> failure) {
-    const Ending ending{*this};
+    const EndGuard ending{*this};
     has_succeeded_ = !failure;
     failure_ = std::move(failure);
   }
@@ -81,14 +81,14 @@ class BackgroundTask : Pinned {
   /// Blocks until the task has ended, and returns true. Returns false if `time` is reached first.
   bool wait_until(Time time) {
     std::unique_lock guard{mutex_};
-    return changed_.wait_until(guard, waitable(time), [this] { return has_ended_; });
+    return ended_condition_.wait_until(guard, waitable(time), [this] { return has_ended_; });
   }
   /// Registers `wake` to be called once, on the thread that ends the task. If the task has already
   /// ended, calls `wake` immediately.
-  void notify(std::function<void()> wake) {
+  void call_when_ended(std::function<void()> wake) {
     {
       const std::lock_guard guard{mutex_};
-      if (!has_ended_) return notified_.push_back(std::move(wake));
+      if (!has_ended_) return end_callbacks_.push_back(std::move(wake));
     }
     wake();
   }
@@ -112,15 +112,15 @@ class BackgroundTask : Pinned {
 
  private:
   /// A scope guard that marks the task as ended, and wakes all its waiters.
-  struct Ending {
+  struct EndGuard {
     BackgroundTask& task;
-    ~Ending() {
+    ~EndGuard() {
       std::vector<std::function<void()>> notified;
       {
         const std::lock_guard guard{task.mutex_};
         task.has_ended_ = true;
-        notified.swap(task.notified_);
-        task.changed_.notify_all();
+        notified.swap(task.end_callbacks_);
+        task.ended_condition_.notify_all();
       }
       for (const auto& wake : notified) wake();
     }
@@ -129,8 +129,8 @@ class BackgroundTask : Pinned {
   bool has_succeeded_ = false, has_no_memory_ = false;
   std::optional<Failure> failure_;
   mutable std::mutex mutex_;  // guards the members below
-  std::condition_variable changed_;
-  std::vector<std::function<void()>> notified_;
+  std::condition_variable ended_condition_;
+  std::vector<std::function<void()>> end_callbacks_;
   bool has_ended_ = false;
 };
 
@@ -152,23 +152,24 @@ class Resolver {
   /// The state of resolving one host name. No member blocks.
   struct Search {
     /// The result of the latest successful look-up, or null.
-    Addresses known;
-    /// The look-up that is running, or has ended without being copied to `known`. May be null.
-    std::shared_ptr<LookUp> running;
-    /// When the caller stops waiting for `running`.
+    Addresses known_addresses;
+    /// The look-up that is running, or has ended without being copied to `known_addresses`. May be
+    /// null.
+    std::shared_ptr<LookUp> running_lookup;
+    /// When the caller stops waiting for `running_lookup`.
     Time due = never;
 
     /// Returns the addresses, or null while the look-up is running and not overdue. If the look-up
     /// fails or is overdue, returns the addresses from an earlier one. Throws Failure if there are
     /// none.
     [[nodiscard]] Addresses result() const {
-      const bool is_over = !running || running->has_ended();
+      const bool is_over = !running_lookup || running_lookup->has_ended();
       if (!is_over && Time::clock::now() < due) return nullptr;
-      if (running && is_over && (running->has_succeeded() || !known)) {
-        running->expect_success();
-        return running->found;
+      if (running_lookup && is_over && (running_lookup->has_succeeded() || !known_addresses)) {
+        running_lookup->expect_success();
+        return running_lookup->found;
       }
-      if (known) return known;
+      if (known_addresses) return known_addresses;
       throw Failure{errc::connection_failed, "the address of the host was not found in time",
                     Failure::Kind::transient};
     }
@@ -180,19 +181,22 @@ class Resolver {
   /// leaves the other half for connecting to those. It gets no less, because an old server may
   /// still answer at the address that the host has moved from. Throws Failure if no thread can be
   /// started and no addresses are known.
-  [[nodiscard]] Search begin(const std::string& host, Time deadline) {
+  [[nodiscard]] Search begin_lookup(const std::string& host, Time deadline) {
     Search search;
-    if (look_up(host, AI_NUMERICHOST, search.known) == 0) return search;
-    search = resolve_name(host);
+    if (call_getaddrinfo(host, AI_NUMERICHOST, search.known_addresses) == 0) return search;
+    search = start_or_join_lookup(host);
     const auto now = Time::clock::now();
     const auto half = (std::max(deadline, now) - now) / 2;
-    search.due = search.known && search.running ? search.running->started + half : deadline;
+    search.due = search.known_addresses && search.running_lookup
+                     ? search.running_lookup->started + half
+                     : deadline;
     return search;
   }
 
  private:
   /// Calls getaddrinfo(3), and stores its result in `addresses`. Returns 0, or its error code.
-  [[nodiscard]] static int look_up(const std::string& host, int flags, Addresses& addresses) {
+  [[nodiscard]] static int call_getaddrinfo(const std::string& host, int flags,
+                                            Addresses& addresses) {
     addrinfo hints{};
     hints.ai_family = AF_UNSPEC;
     hints.ai_socktype = SOCK_STREAM;
@@ -205,10 +209,10 @@ class Resolver {
   }
 
   /// Returns the addresses of `host`. Blocks. Throws a transient Failure if it cannot be resolved.
-  [[nodiscard]] static Addresses find(const std::string& host) {
+  [[nodiscard]] static Addresses resolve_blocking(const std::string& host) {
     const system::StandardStreamGuard guard;
     Addresses addresses;
-    if (const int code = look_up(host, 0, addresses)) {
+    if (const int code = call_getaddrinfo(host, 0, addresses)) {
       throw Failure{errc::connection_failed, system::message_of_look_up(code),
                     Failure::Kind::transient};
     }
@@ -218,20 +222,21 @@ class Resolver {
   /// Returns the known addresses of the host `name` and its running look-up, which this starts if
   /// there is none. If no thread can be started, returns only the known addresses, or throws
   /// Failure if there are none.
-  [[nodiscard]] Search resolve_name(const std::string& name) {
+  [[nodiscard]] Search start_or_join_lookup(const std::string& name) {
     const std::lock_guard guard{mutex_};
     auto& host = hosts_[name];
-    if (host.running && host.running->has_ended()) {
-      if (host.running->has_succeeded()) host.known = host.running->found;
-      host.running.reset();
+    if (host.running_lookup && host.running_lookup->has_ended()) {
+      if (host.running_lookup->has_succeeded()) host.known_addresses = host.running_lookup->found;
+      host.running_lookup.reset();
     }
-    if (host.running) return host;
+    if (host.running_lookup) return host;
     const auto fresh = new_shared<LookUp>();
     try {
-      BackgroundTask::start(fresh, [look_up = fresh.get(), name] { look_up->found = find(name); });
-      host.running = fresh;
+      BackgroundTask::start(
+          fresh, [look_up = fresh.get(), name] { look_up->found = resolve_blocking(name); });
+      host.running_lookup = fresh;
     } catch (const Failure&) {
-      if (!host.known) throw;
+      if (!host.known_addresses) throw;
     }
     return host;
   }
@@ -288,22 +293,23 @@ class SocketConnector : Pinned {
   /// advance().
   SocketConnector(Resolver::Addresses addresses, std::uint16_t port, Time deadline)
       : addresses_(std::move(addresses)),
-        next_(addresses_.get()),
+        next_address_(addresses_.get()),
         port_(port),
         deadline_(deadline),
-        next_at_(Time::clock::now()) {
+        next_attempt_at_(Time::clock::now()) {
     std::size_t count = 0;
-    for (const auto* each = next_; each; each = each->ai_next) ++count;
-    pending_.reserve(count);
+    for (const auto* each = next_address_; each; each = each->ai_next) ++count;
+    connecting_sockets_.reserve(count);
     // Stagger the attempts so that the last address gets at least half of the time.
-    const auto time = std::max(deadline, next_at_) - next_at_;
-    apart_ = std::min<Time::duration>(longest_apart, time / static_cast<Time::rep>(2 * count));
+    const auto time = std::max(deadline, next_attempt_at_) - next_attempt_at_;
+    attempt_delay_ =
+        std::min<Time::duration>(max_attempt_delay, time / static_cast<Time::rep>(2 * count));
   }
 
   /// Closes the sockets that are still connecting.
   ~SocketConnector() {
     const PthreadCancelGuard no_cancellation;
-    for (const auto& socket : pending_) sockets.close(socket.fd);
+    for (const auto& socket : connecting_sockets_) sockets.close(socket.fd);
   }
 
   /// The table in which the sockets are opened.
@@ -315,97 +321,100 @@ class SocketConnector : Pinned {
   /// deadline has passed.
   [[nodiscard]] system::Socket advance() {
     const auto now = Time::clock::now();
-    auto connected = take_ready();
-    while (connected == system::no_socket && next_ && next_at_ <= now) connected = begin(now);
+    auto connected = take_connected_socket();
+    while (connected == system::no_socket && next_address_ && next_attempt_at_ <= now)
+      connected = connect_next_address(now);
     if (connected != system::no_socket) return connected;
-    if (now < deadline_ && (next_ || !pending_.empty())) return system::no_socket;
-    if (!pending_.empty()) note(system::timed_out);
-    if (reason_ == EMFILE)
-      throw Failure{errc::connection_failed, descriptor_limit, Failure::Kind::transient};
-    throw failure_of_socket(reason_);
+    if (now < deadline_ && (next_address_ || !connecting_sockets_.empty()))
+      return system::no_socket;
+    if (!connecting_sockets_.empty()) record_error(system::timed_out);
+    if (error_to_report_ == EMFILE)
+      throw Failure{errc::connection_failed, descriptor_limit_message, Failure::Kind::transient};
+    throw failure_of_socket(error_to_report_);
   }
   /// Returns the sockets that are connecting, to wait for before the next advance().
-  [[nodiscard]] const std::vector<pollfd>& polled() const noexcept { return pending_; }
+  [[nodiscard]] const std::vector<pollfd>& polled() const noexcept { return connecting_sockets_; }
 
   /// Returns the time at which to call advance() even if no socket is ready: when the next address
   /// is to be tried, or the deadline.
   [[nodiscard]] Time due() const noexcept {
-    return next_ ? std::min(deadline_, next_at_) : deadline_;
+    return next_address_ ? std::min(deadline_, next_attempt_at_) : deadline_;
   }
 
  private:
   /// The longest delay before the next address is tried while the previous one is unresponsive.
-  static constexpr milliseconds longest_apart{100};
+  static constexpr milliseconds max_attempt_delay{100};
   /// The delay before a server whose listen backlog is full is tried again.
-  static constexpr milliseconds pause{5};
+  static constexpr milliseconds full_backlog_delay{5};
 
   /// Starts to connect to the next address. Returns the socket if it has connected immediately, and
   /// otherwise system::no_socket.
-  [[nodiscard]] system::Socket begin(Time now) {
-    const auto socket = sockets.open(next_->ai_family);
+  [[nodiscard]] system::Socket connect_next_address(Time now) {
+    const auto socket = sockets.open(next_address_->ai_family);
     int error = errno;
     if (socket != system::no_socket) {
       system::set_blocking(socket, false);
-      error = system::connect(socket, *next_, port_);
+      error = system::connect(socket, *next_address_, port_);
     }
     // A non-blocking connect to a Unix socket fails with EAGAIN if the backlog is full.
     const bool is_full = error == EAGAIN && now < deadline_;
-    if (!is_full) next_ = next_->ai_next;
+    if (!is_full) next_address_ = next_address_->ai_next;
     if (error == 0) return socket;
     if (error == EINPROGRESS) {
-      pending_.push_back({socket, POLLOUT, 0});
-      next_at_ = now + apart_;
+      connecting_sockets_.push_back({socket, POLLOUT, 0});
+      next_attempt_at_ = now + attempt_delay_;
       return system::no_socket;
     }
-    if (is_full) next_at_ = now + pause;
-    fail(socket, error);
+    if (is_full) next_attempt_at_ = now + full_backlog_delay;
+    close_failed_socket(socket, error);
     return system::no_socket;
   }
 
   /// Returns a pending socket that has connected, or system::no_socket. Closes those that have
   /// failed, and then lets the next address start immediately.
-  [[nodiscard]] system::Socket take_ready() {
-    if (pending_.empty() || !poll(pending_.data(), pending_.size(), milliseconds::zero()))
+  [[nodiscard]] system::Socket take_connected_socket() {
+    if (connecting_sockets_.empty() ||
+        !poll(connecting_sockets_.data(), connecting_sockets_.size(), milliseconds::zero()))
       return system::no_socket;
-    for (auto i = pending_.size(); i-- > 0;) {
-      if (pending_[i].revents == 0) continue;
-      const auto socket = pending_[i].fd;
-      pending_[i] = pending_.back();
-      pending_.pop_back();
+    for (auto i = connecting_sockets_.size(); i-- > 0;) {
+      if (connecting_sockets_[i].revents == 0) continue;
+      const auto socket = connecting_sockets_[i].fd;
+      connecting_sockets_[i] = connecting_sockets_.back();
+      connecting_sockets_.pop_back();
       const int error = system::error_of(socket);
       if (error == 0) return socket;
-      fail(socket, error);
-      next_at_ = Time::min();
+      close_failed_socket(socket, error);
+      next_attempt_at_ = Time::min();
     }
     return system::no_socket;
   }
 
   /// Closes the socket of a failed attempt, unless it is system::no_socket, and records the errno
-  /// `error` with note().
-  void fail(system::Socket socket, int error) noexcept {
+  /// `error` with record_error().
+  void close_failed_socket(system::Socket socket, int error) noexcept {
     const PthreadCancelGuard no_cancellation;
     if (socket != system::no_socket) sockets.close(socket);
-    note(error);
+    record_error(error);
   }
   /// Stores the errno with which an address has failed, as the reason to report if all addresses
   /// fail. The new error replaces an earlier one, unless it only means that this machine has no
   /// route to the address.
-  void note(int error) noexcept {
+  void record_error(int error) noexcept {
     const bool is_unroutable =
         error == EAFNOSUPPORT || error == EADDRNOTAVAIL || error == ENETUNREACH;
-    if (reason_ == 0 || !is_unroutable) reason_ = error;
+    if (error_to_report_ == 0 || !is_unroutable) error_to_report_ = error;
   }
 
   const Resolver::Addresses addresses_;
-  const addrinfo* next_;  // the next address to try, or null if all have been tried
+  const addrinfo* next_address_;  // the next address to try, or null if all have been tried
   const std::uint16_t port_;
   const Time deadline_;
-  /// The earliest time at which to try `next_`.
-  Time next_at_;
+  /// The earliest time at which to try `next_address_`.
+  Time next_attempt_at_;
   /// The delay between the starts of two attempts.
-  Time::duration apart_;
-  std::vector<pollfd> pending_;  // the sockets whose connect is in progress
-  int reason_ = 0;               // errno of the most informative failure, or 0
+  Time::duration attempt_delay_;
+  std::vector<pollfd> connecting_sockets_;  // the sockets whose connect is in progress
+  int error_to_report_ = 0;                 // errno of the most informative failure, or 0
 };
 
 }  // namespace redis_lock::detail

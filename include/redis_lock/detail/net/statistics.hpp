@@ -39,13 +39,12 @@ class Counters : Pinned {
     if (contended) ++stats_.contended;
   }
   /// Counts an acquisition that ended with an error.
-  void failed() noexcept { count(&Stats::failed); }
+  void failed() noexcept { increment(&Stats::failed); }
 
   /// Counts a successful renewal or extension of a lease.
-  void renewed() noexcept { count(&Stats::renewed); }
+  void renewed() noexcept { increment(&Stats::renewed); }
 
-  /// Counts a failed attempt to renew a lease.
-  void renewal_failed() noexcept { count(&Stats::renewals_failed); }
+  void renewal_failed() noexcept { increment(&Stats::renewals_failed); }
 
   /// Records that a connection has failed, so that the next new one counts as a reconnect.
   void connection_failed() noexcept {
@@ -76,8 +75,7 @@ class Counters : Pinned {
   }
 
  private:
-  /// Increments the counter `what`.
-  void count(std::uint64_t Stats::*what) noexcept {
+  void increment(std::uint64_t Stats::*what) noexcept {
     const std::lock_guard guard{mutex_};
     ++(stats_.*what);
   }
@@ -98,20 +96,20 @@ class RoundTrips : Pinned {
  public:
   /// Records a round-trip time. If the record is full, the new time replaces the oldest.
   void add(Time::duration took) noexcept {
-    auto& oldest = latest_[count_.fetch_add(1, std::memory_order_relaxed) % latest_.size()];
+    auto& oldest = samples_[count_.fetch_add(1, std::memory_order_relaxed) % samples_.size()];
     oldest.store(took, std::memory_order_relaxed);
   }
   /// Returns the longest recorded time, or zero if there is none.
   [[nodiscard]] Time::duration longest() const noexcept {
     auto longest = Time::duration::zero();
-    for (const auto& each : latest_)
+    for (const auto& each : samples_)
       longest = std::max(longest, each.load(std::memory_order_relaxed));
     return longest;
   }
   /// Returns the shortest recorded time, or zero if there is none.
   [[nodiscard]] Time::duration shortest() const noexcept {
-    auto shortest = latest_.front().load(std::memory_order_relaxed);  // filled first
-    for (const auto& each : latest_) {
+    auto shortest = samples_.front().load(std::memory_order_relaxed);  // filled first
+    for (const auto& each : samples_) {
       const auto took = each.load(std::memory_order_relaxed);
       if (took > took.zero()) shortest = std::min(shortest, took);
     }
@@ -125,7 +123,7 @@ class RoundTrips : Pinned {
   }
 
  private:
-  std::array<std::atomic<Time::duration>, 16> latest_{};
+  std::array<std::atomic<Time::duration>, 16> samples_{};
   std::atomic<std::size_t> count_{0};
 };
 

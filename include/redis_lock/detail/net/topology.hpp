@@ -33,12 +33,12 @@
 
 namespace redis_lock::detail {
 
-/// The interface through which a Topology reaches its discovery servers. Its implementation owns the
-/// Topology.
+/// The interface through which a Topology reaches its discovery servers. Its implementation owns
+/// the Topology.
 class DiscoveryTransport {
  public:
-  /// Connects to the discovery server `source`, sends `commands`, and returns their replies. Blocks.
-  /// Throws Failure.
+  /// Connects to the discovery server `source`, sends `commands`, and returns their replies.
+  /// Blocks. Throws Failure.
   [[nodiscard]] virtual Replies query(const Address& source, const Commands& commands) = 0;
   /// Returns a pointer that keeps this object and its Topology alive.
   [[nodiscard]] virtual std::shared_ptr<void> keep_alive() = 0;
@@ -71,7 +71,6 @@ class Topology : Pinned {
   Topology(Endpoint endpoint, DiscoveryTransport& transport)
       : endpoint_(std::move(endpoint)), transport_(transport), votes_(endpoint_.cluster) {}
 
-  /// Returns whether the endpoint is a Redis Cluster.
   [[nodiscard]] bool is_cluster() const noexcept { return !endpoint_.cluster.empty(); }
   /// Returns whether another server can replace one that fails: true with Sentinel or a cluster.
   [[nodiscard]] bool can_fail_over() const noexcept { return is_cluster() || endpoint_.sentinel; }
@@ -106,7 +105,7 @@ class Topology : Pinned {
 
   /// Marks `server` as suspect, so that the next operation first checks whether it is still the
   /// master. Does nothing if the endpoint has only one server.
-  void suspect(const Address& server) {
+  void mark_suspect(const Address& server) {
     if (!can_fail_over()) return;
     const std::lock_guard guard{mutex_};
     if (!is_suspect(server)) suspects_.push_back(server);
@@ -116,7 +115,8 @@ class Topology : Pinned {
   /// With Sentinel, returns a registration that the connection must keep until `socket` is closed.
   /// While it exists, a change of master shuts the socket down. Throws a transient Failure if the
   /// master has already changed. Without Sentinel, returns null.
-  [[nodiscard]] std::shared_ptr<void> trust(const Address& server, system::Socket socket) {
+  [[nodiscard]] std::shared_ptr<void> register_connection(const Address& server,
+                                                          system::Socket socket) {
     if (!can_fail_over()) return nullptr;
     std::unique_lock guard{mutex_};
     if (endpoint_.sentinel && masters_.map.owner(0) != server) {
@@ -124,28 +124,28 @@ class Topology : Pinned {
                     Failure::Kind::transient};
     }
     suspects_.erase(std::remove(suspects_.begin(), suspects_.end(), server), suspects_.end());
-    out_of_reach_.clear();
-    works_ = has_reached_a_master_ = true;
+    unreachable_masters_.clear();
+    master_works_ = has_reached_a_master_ = true;
     if (!endpoint_.sentinel) return nullptr;
-    const auto position = open_.insert(open_.end(), {server, socket});
+    const auto position = open_sockets_.insert(open_sockets_.end(), {server, socket});
     guard.unlock();
     return {nullptr, [this, alive = transport_.keep_alive(), position](std::nullptr_t) {
               const std::lock_guard its_guard{mutex_};
-              open_.erase(position);
+              open_sockets_.erase(position);
             }};
   }
   /// Records that connecting to `server` has failed or used up its full timeout, or that the wrong
   /// server answers at that address. Returns the failure to throw, which names the server. Marks
   /// the server as suspect, and on a cluster makes the failure transient. Does neither if the cause
   /// is only a limit on the number of connections.
-  [[nodiscard]] Failure could_not_open(const Address& server, const Failure& failure) {
+  [[nodiscard]] Failure on_connect_failure(const Address& server, const Failure& failure) {
     auto error = with_server_name(role_of_server(), server, failure);
     // The server is still the right one, and callers must go on using its idle connections.
     if (is_connection_limit(failure)) return error;
-    suspect(server);
+    mark_suspect(server);
     if (endpoint_.sentinel && failure.is_transient()) {
       const std::lock_guard guard{mutex_};
-      if (!is_among(server, out_of_reach_)) out_of_reach_.push_back(server);
+      if (!is_among(server, unreachable_masters_)) unreachable_masters_.push_back(server);
     }
     // On a cluster, retry even after a final failure. The address may now belong to an unrelated
     // server that refuses us, and the other nodes then report where to go.
@@ -159,11 +159,11 @@ class Topology : Pinned {
     if (!can_fail_over()) return SlotMap{Address{}};
     const auto deadline = after(Time::clock::now(), max_connect_time(endpoint_));
     std::unique_lock guard{mutex_};
-    const auto earlier = question_;  // a query that is already running may return an old map
+    const auto earlier = discovery_query_;  // a query that is already running may return an old map
     guard.unlock();
-    if (earlier && !earlier->wait_until(deadline)) throw no_answer();
-    const auto question = ask();
-    if (!question->wait_until(deadline)) throw no_answer();
+    if (earlier && !earlier->wait_until(deadline)) throw discovery_timeout_failure();
+    const auto question = start_discovery();
+    if (!question->wait_until(deadline)) throw discovery_timeout_failure();
     question->expect_success();
     guard.lock();
     return masters_.map;
@@ -173,12 +173,12 @@ class Topology : Pinned {
   ///
   /// Returns the query, which concurrent callers share. Wait for it, for max_connect_time() at
   /// most, and then call presumed_server_of(). Returns null if no query is needed.
-  [[nodiscard]] std::shared_ptr<BackgroundTask> find(Slot slot) {
+  [[nodiscard]] std::shared_ptr<BackgroundTask> discover_if_needed(Slot slot) {
     const bool is_known = is_cluster() ? server_of(slot) != Address{} : !endpoint_.sentinel;
-    return is_known ? nullptr : ask();
+    return is_known ? nullptr : start_discovery();
   }
   /// Returns whether a MOVED reply has arrived since the last call, and clears that record.
-  [[nodiscard]] bool take_move() noexcept { return has_moved_.exchange(false); }
+  [[nodiscard]] bool take_moved_flag() noexcept { return has_seen_moved_reply_.exchange(false); }
 
   /// Records that `sentinel` has announced a failover to `master`. Counts the announcement as that
   /// sentinel's vote, and makes `master` the known master immediately. If the master has changed,
@@ -187,7 +187,7 @@ class Topology : Pinned {
   /// The other sentinels may take up to 2 s to learn of the failover, and must not outvote the
   /// announcement meanwhile. So a new master is recorded with the next higher epoch (Sentinel's
   /// configuration version).
-  void announced(const Address& sentinel, const Address& master) {
+  void on_failover_announced(const Address& sentinel, const Address& master) {
     const std::lock_guard guard{mutex_};
     announced_at_ = Time::clock::now();
     const bool is_new = masters_.map.owner(0) != master;
@@ -197,12 +197,12 @@ class Topology : Pinned {
   }
   /// Starts a query of all sentinels in the background, because one of them has been reconfigured.
   /// If a query is already running, its replies may be out of date, so its requests are repeated.
-  void ask_again() {
+  void restart_discovery() {
     {
       const std::lock_guard guard{mutex_};
       announced_at_ = Time::clock::now();
     }
-    (void)ask();
+    (void)start_discovery();
   }
   /// Returns the discovery server (a sentinel or a cluster node) at the given index. The index
   /// wraps around.
@@ -221,11 +221,11 @@ class Topology : Pinned {
   }
   /// Parses the replies of the discovery server `address` to the discovery commands, and returns
   /// the masters that it reports. Throws Failure if the replies are invalid or name no master.
-  [[nodiscard]] MasterReport report_in(const Replies& replies, const Address& address) const {
+  [[nodiscard]] MasterReport parse_report(const Replies& replies, const Address& address) const {
     if (is_cluster()) {
       MasterReport report{{replies.front(), address}};
-      if (!replies.back().is_error()) report.reporter = replies.back().text;
-      if (report.map.size() > 0) return report;
+      if (!replies.back().is_error()) report.reporter_id = replies.back().text;
+      if (report.map.owned_slot_count() > 0) return report;
       throw Failure{errc::server_error, "it knows no server that has a slot",
                     Failure::Kind::transient};
     }
@@ -237,7 +237,7 @@ class Topology : Pinned {
                     "it knows no master of the name \"" + endpoint_.sentinel->master_name + '"',
                     has_reached_a_master_ ? Failure::Kind::transient : Failure::Kind::final};
     }
-    expect(master, master.kind == Reply::Kind::array, command);
+    expect_reply(master, master.kind == Reply::Kind::array, command);
     const auto epoch = field_of(replies[1], "config-epoch");  // empty if the ACL denies it
     return {SlotMap{address_of(master.elements, address, command)}, leading_number(epoch, 0LL)};
   }
@@ -248,17 +248,17 @@ class Topology : Pinned {
   void on_report(const Address& source, MasterReport report) {
     std::unique_lock guard{mutex_};
     if (is_cluster()) {
-      if (report.map == masters_.map && masters_.map.has_all_of(report.map)) return;
+      if (report.map == masters_.map && masters_.map.has_all_nodes_of(report.map)) return;
       guard.unlock();
-      return (void)ask();
+      return (void)start_discovery();
     }
     votes_.on_report(source, std::move(report));
-    if (votes_.has_report() && votes_.is_decided(masters_, works_))
-      set_masters(votes_.decide(masters_, works_, out_of_reach_));
+    if (votes_.has_report() && votes_.is_decided(masters_, master_works_))
+      set_masters(votes_.decide(masters_, master_works_, unreachable_masters_));
   }
   /// Returns the Failure for a discovery query that has not found the masters in time. Does not
   /// throw it.
-  [[nodiscard]] Failure no_answer() const {
+  [[nodiscard]] Failure discovery_timeout_failure() const {
     return {errc::connection_failed,
             std::string("no ") + role_of_discovery_server() + " has answered yet",
             Failure::Kind::transient};
@@ -267,10 +267,10 @@ class Topology : Pinned {
   /// Sentinel, it checks that the server is a master. On a cluster, it checks the node's id. For a
   /// single server, or if the id is unknown, it accepts any server.
   [[nodiscard]] IdentityCheck identity_check_for(const Address& server) const {
-    if (endpoint_.sentinel) return IdentityCheck::to_master();
+    if (endpoint_.sentinel) return IdentityCheck::for_master();
     const std::lock_guard guard{mutex_};
     auto id = masters_.map.id_of(server);
-    return id.empty() ? IdentityCheck{} : IdentityCheck::to_member(server, std::move(id));
+    return id.empty() ? IdentityCheck{} : IdentityCheck::for_cluster_node(server, std::move(id));
   }
 
   /// Returns `failure` with `role` and the address of `server` added to its text. An empty `server`
@@ -293,8 +293,8 @@ class Topology : Pinned {
   /// Returns the commands to resend to an ASK target, or nothing if there are none. A MOVED reply
   /// updates the slot map, and becomes a TRYAGAIN error, so that the operation is retried on the
   /// slot's new owner.
-  [[nodiscard]] std::optional<Resend> redirected(const Address& asked, const Commands& commands,
-                                                 Replies& replies) {
+  [[nodiscard]] std::optional<Resend> handle_redirects(const Address& asked,
+                                                       const Commands& commands, Replies& replies) {
     std::optional<Resend> resend;
     for (std::size_t i = 0; i < replies.size(); ++i) {
       auto& reply = replies[i];
@@ -308,11 +308,11 @@ class Topology : Pinned {
       if (!redirection) continue;
       const std::lock_guard guard{mutex_};
       auto& map = masters_.map;
-      const auto to = map.target(*redirection, asked);  // empty if the target is unknown
+      const auto to = map.redirect_target(*redirection, asked);  // empty if the target is unknown
       // If the map lacks that server, forget the owner, so that the next operation refreshes the
       // map.
-      if (has_moved) map.move(redirection->slot, map.id_of(to).empty() ? Address{} : to);
-      if (has_moved && !has_moved_.exchange(true) && on_change_) on_change_();
+      if (has_moved) map.set_owner(redirection->slot, map.id_of(to).empty() ? Address{} : to);
+      if (has_moved && !has_seen_moved_reply_.exchange(true) && on_change_) on_change_();
       if (has_moved || to == Address{}) {
         reply.text.insert(0, "TRYAGAIN ");
       } else if (!commands.is_blpop(i)) {  // a BLPOP would block there while replies are due here
@@ -325,7 +325,7 @@ class Topology : Pinned {
 
   /// Marks the ASK target `server` as suspect, and returns `failure` with the server's name added.
   [[nodiscard]] Failure ask_target_failed(const Address& server, const Failure& failure) {
-    suspect(server);
+    mark_suspect(server);
     return with_server_name("server", server, failure);
   }
 
@@ -338,15 +338,15 @@ class Topology : Pinned {
 
   /// Starts a discovery query, unless one is already running. Returns the query, which fails if no
   /// discovery server reports the masters. Blocks only if no thread can be started.
-  [[nodiscard]] std::shared_ptr<BackgroundTask> ask() {
+  [[nodiscard]] std::shared_ptr<BackgroundTask> start_discovery() {
     std::unique_lock guard{mutex_};
-    if (question_) return question_;
+    if (discovery_query_) return discovery_query_;
     auto question = new_shared<BackgroundTask>();
-    votes_.begin(discovery_servers());
-    question_ = question;
-    while (const auto source = votes_.next()) {
+    votes_.begin_round(discovery_servers());
+    discovery_query_ = question;
+    while (const auto source = votes_.next_to_query()) {
       guard.unlock();
-      if (!start_asking(*source)) break;
+      if (!start_query_thread(*source)) break;
       guard.lock();
     }
     return question;
@@ -370,25 +370,27 @@ class Topology : Pinned {
   /// Queries the discovery server `source`. Returns true if the query was started on a new thread.
   /// If no thread can be started, runs the whole query on the calling thread, which blocks, and
   /// returns false.
-  [[nodiscard]] bool start_asking(const Address& source) {
+  [[nodiscard]] bool start_query_thread(const Address& source) {
     try {
-      const auto work = [this, alive = transport_.keep_alive(), source] { ask_from(source); };
+      const auto work = [this, alive = transport_.keep_alive(), source] {
+        query_until_decided(source);
+      };
       BackgroundTask::start(new_shared<BackgroundTask>(), work, endpoint_.tls.has_value());
       return true;
     } catch (const std::exception&) {
       const PthreadCancelGuard no_cancellation;
-      ask_from(source);
+      query_until_decided(source);
       return false;
     }
   }
   /// Queries the given discovery server, and then further ones until the query is decided. Blocks.
-  void ask_from(std::optional<Address> source) noexcept {
+  void query_until_decided(std::optional<Address> source) noexcept {
     while (source) {
       const auto asked_at = Time::clock::now();
       std::optional<MasterReport> report;
       std::optional<Failure> failure;
       try {
-        report = report_of(*source);
+        report = query_report(*source);
       } catch (const Failure& thrown) {
         failure.emplace(thrown);
       } catch (const std::exception& thrown) {  // out of memory
@@ -407,21 +409,22 @@ class Topology : Pinned {
                                                     Time asked_at) noexcept {
     std::unique_lock guard{mutex_};
     if (report && asked_at <= announced_at_) return source;
-    const bool is_late = !question_;
+    const bool is_late = !discovery_query_;
     votes_.on_report(source, std::move(report));
     try {
-      if (!is_late && failure) note(*failure);
-      if (!votes_.is_decided(masters_, works_)) return is_late ? std::nullopt : votes_.next();
+      if (!is_late && failure) merge_discovery_failure(*failure);
+      if (!votes_.is_decided(masters_, master_works_))
+        return is_late ? std::nullopt : votes_.next_to_query();
       // A sentinel that replies after the query has ended may know of a more recent failover.
       if (votes_.has_report() && !(is_late && is_cluster())) {
-        reason_.reset();
-        set_masters(votes_.decide(masters_, works_, out_of_reach_));
+        discovery_failure_.reset();
+        set_masters(votes_.decide(masters_, master_works_, unreachable_masters_));
       }
     } catch (const std::exception&) {  // out of memory: keep the previous masters
     }
     if (is_late) return std::nullopt;
-    const auto question = std::exchange(question_, nullptr);
-    auto reason = std::exchange(reason_, std::nullopt);
+    const auto question = std::exchange(discovery_query_, nullptr);
+    auto reason = std::exchange(discovery_failure_, std::nullopt);
     guard.unlock();  // so that the woken callers need not wait for the mutex
     question->end(std::move(reason));
     return std::nullopt;
@@ -434,63 +437,66 @@ class Topology : Pinned {
     const bool is_same = found.map == masters_.map;
     masters_ = std::move(found);
     if (is_same) return;
-    works_ = false;
+    master_works_ = false;
     if (!endpoint_.sentinel) return;
-    for (const auto& [server, socket] : open_) {
+    for (const auto& [server, socket] : open_sockets_) {
       if (server != masters_.map.owner(0)) system::shut_down(socket);
     }
     if (on_change_) on_change_();
   }
-  /// Merges the `failure` of a discovery server into reason_, preferring the text of a final
-  /// failure. The result is final only if every failure was, because an unreachable server might
-  /// have given a different reply. The caller must hold mutex_.
-  void note(const Failure& failure) {
-    const bool is_more_specific = !reason_ || (reason_->is_transient() && !failure.is_transient());
-    const bool is_final = !failure.is_transient() && (!reason_ || !reason_->is_transient());
-    const auto error = (is_more_specific ? failure : *reason_).unshared();
-    reason_.emplace(error.code(), error.what(),
-                    is_final ? Failure::Kind::final : Failure::Kind::transient);
+  /// Merges the `failure` of a discovery server into discovery_failure_, preferring the text of a
+  /// final failure. The result is final only if every failure was, because an unreachable server
+  /// might have given a different reply. The caller must hold mutex_.
+  void merge_discovery_failure(const Failure& failure) {
+    const bool is_more_specific =
+        !discovery_failure_ || (discovery_failure_->is_transient() && !failure.is_transient());
+    const bool is_final =
+        !failure.is_transient() && (!discovery_failure_ || !discovery_failure_->is_transient());
+    const auto error = (is_more_specific ? failure : *discovery_failure_).unshared();
+    discovery_failure_.emplace(error.code(), error.what(),
+                               is_final ? Failure::Kind::final : Failure::Kind::transient);
   }
 
   /// Returns the masters that the discovery server `source` reports. Blocks. Throws a Failure that
   /// names the server.
-  [[nodiscard]] MasterReport report_of(const Address& source) try {
-    return report_in(transport_.query(source, discovery_commands()), source);
+  [[nodiscard]] MasterReport query_report(const Address& source) try {
+    return parse_report(transport_.query(source, discovery_commands()), source);
   } catch (const Failure& failure) {
     throw with_server_name(role_of_discovery_server(), source, failure);
   }
 
-  /// Returns whether `server` has been marked by suspect(), and no connection to it has been passed
-  /// to trust() since. The caller must hold mutex_.
+  /// Returns whether `server` has been marked by mark_suspect(), and no connection to it has been
+  /// passed to register_connection() since. The caller must hold mutex_.
   [[nodiscard]] bool is_suspect(const Address& server) const { return is_among(server, suspects_); }
 
   const Endpoint endpoint_;
   DiscoveryTransport& transport_;
   /// The function from set_on_change(), or null.
   std::function<void()> on_change_;
-  /// True once trust() has accepted a connection.
+  /// True once register_connection() has accepted a connection.
   std::atomic<bool> has_reached_a_master_{false};
-  /// True if a MOVED reply has arrived since the last take_move().
-  std::atomic<bool> has_moved_{false};
+  /// True if a MOVED reply has arrived since the last take_moved_flag().
+  std::atomic<bool> has_seen_moved_reply_{false};
   mutable std::mutex mutex_;  // guards all below
   /// The cached slot map. With Sentinel, the one master owns all slots.
   MasterReport masters_;
   /// True once a connection has been opened since the masters last changed.
-  bool works_ = false;
+  bool master_works_ = false;
   /// When a sentinel last announced a failover or a reconfiguration.
   Time announced_at_ = Time::min();
-  /// With Sentinel, the server and the socket of each connection that trust() has registered.
-  std::list<std::pair<Address, system::Socket>> open_;
+  /// With Sentinel, the server and the socket of each connection that register_connection() has
+  /// registered.
+  std::list<std::pair<Address, system::Socket>> open_sockets_;
   /// The servers that failed when they were last used.
   std::vector<Address> suspects_;
   /// With Sentinel, the masters that were unreachable since a connection was last opened.
-  std::vector<Address> out_of_reach_;
+  std::vector<Address> unreachable_masters_;
 
   MasterVotes votes_;
   /// The running discovery query, or null.
-  std::shared_ptr<BackgroundTask> question_;
+  std::shared_ptr<BackgroundTask> discovery_query_;
   /// Why the running query has had no usable reply so far. Empty if no server has failed.
-  std::optional<Failure> reason_;
+  std::optional<Failure> discovery_failure_;
 };
 
 }  // namespace redis_lock::detail

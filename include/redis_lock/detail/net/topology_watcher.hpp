@@ -43,7 +43,7 @@ class DiscoveryListener final : public Loop::Job {
   /// Creates a listener that is not connected yet. `index` selects the sentinel or cluster node:
   /// see Topology::discovery_server_at().
   DiscoveryListener(std::shared_ptr<Connector> connector, Loop& loop, std::size_t index)
-      : connector_(std::move(connector)), loop_(loop), index_(index) {}
+      : connector_(std::move(connector)), loop_(loop), server_index_(index) {}
 
   /// Reads what has arrived, and connects and queries the server if a query is due. After a
   /// failure, closes the connection and backs off.
@@ -52,38 +52,39 @@ class DiscoveryListener final : public Loop::Job {
     const auto now = Time::clock::now();
     try {
       if (connection_) receive(now);
-      if (!is_asked_ && topology_.take_move()) due_ = std::min(due_, asked_at_ + shortest_pause);
-      if (!is_asked_ && now >= due_) {
+      if (!awaits_replies_ && topology_.take_moved_flag())
+        next_run_at_ = std::min(next_run_at_, last_query_at_ + min_poll_interval);
+      if (!awaits_replies_ && now >= next_run_at_) {
         if (!connection_ && !connect())
           return loop_.wait_for(*this, pending_connection_->polled(), pending_connection_->due());
-        ask(now);
+        send_query(now);
       }
-      if (connection_) return loop_.wait_for(*this, {connection_->polled()}, due_);
+      if (connection_) return loop_.wait_for(*this, {connection_->polled()}, next_run_at_);
     } catch (const std::exception&) {  // the server is unreachable, or out of memory
       give_up();
-      if (is_cluster_) ++index_;
-      asked_at_ = now;
-      due_ = after(now, pauses_.next());
+      if (is_cluster_) ++server_index_;
+      last_query_at_ = now;
+      next_run_at_ = after(now, backoff_.next());
     }
-    loop_.schedule_at(*this, due_);
+    loop_.schedule_at(*this, next_run_at_);
   }
 
   /// Closes the connection, or stops opening it.
   void give_up() noexcept {
     connection_.reset();
     pending_connection_.reset();
-    is_asked_ = false;
+    awaits_replies_ = false;
   }
 
  private:
-  static constexpr milliseconds shortest_pause{1000}, longest_pause{10'000};
+  static constexpr milliseconds min_poll_interval{1000}, max_poll_interval{10'000};
 
   /// Starts or continues to open the connection, without blocking. Returns whether it is open.
   [[nodiscard]] bool connect() {
     if (!pending_connection_) {
-      server_ = topology_.discovery_server_at(index_);
-      pending_connection_ =
-          connector_->begin_to(Connector::Purpose::discovery, server_, loop_.waker_for(*this));
+      server_ = topology_.discovery_server_at(server_index_);
+      pending_connection_ = connector_->begin_connect_to(Connector::Purpose::discovery, server_,
+                                                         loop_.waker_for(*this));
     }
     if (!(connection_ = connector_->advance(pending_connection_))) return false;
     pending_connection_.reset();
@@ -92,41 +93,43 @@ class DiscoveryListener final : public Loop::Job {
 
   /// Sends the discovery commands, followed by SUBSCRIBE if the server is a sentinel. Does not
   /// block. The replies must arrive within the command timeout, counted from `now`.
-  void ask(Time now) {
+  void send_query(Time now) {
     auto questions = topology_.discovery_commands();
     const auto& [switched, promoted, monitored] = sentinel_channels;
     // The server confirms each channel separately. The first confirmation counts as the reply, and
     // the others are read as messages that announce nothing.
     if (!is_cluster_) questions.add({"SUBSCRIBE", switched.name, promoted.name, monitored.name});
     replies_.clear();
-    first_ = connection_->begin_exchange(questions, now);
-    asked_at_ = now;
-    due_ = after(now, connection_->command_timeout());
-    is_asked_ = true;
+    first_reply_number_ = connection_->begin_exchange(questions, now);
+    last_query_at_ = now;
+    next_run_at_ = after(now, connection_->command_timeout());
+    awaits_replies_ = true;
   }
 
   /// Reads without blocking. Passes the server's report of the masters to the Topology once it is
   /// complete, and sets the time of the next query. Also passes on a sentinel's announcements.
   /// Throws Failure if the connection breaks or the replies are overdue.
   void receive(Time now) {
-    if (!is_asked_) {
+    if (!awaits_replies_) {
       connection_->receive();
-    } else if (connection_->advance_exchange(first_, replies_)) {
-      topology_.on_report(server_, topology_.report_in(replies_, server_));
-      is_asked_ = false;
-      pauses_ = {milliseconds{100}, longest_pause};
+    } else if (connection_->advance_exchange(first_reply_number_, replies_)) {
+      topology_.on_report(server_, topology_.parse_report(replies_, server_));
+      awaits_replies_ = false;
+      backoff_ = {milliseconds{100}, max_poll_interval};
       const bool is_subscribed = !is_cluster_ && !replies_.back().is_error();
-      due_ = is_subscribed ? never : after(now, is_cluster_ ? longest_pause : shortest_pause);
+      next_run_at_ =
+          is_subscribed ? never : after(now, is_cluster_ ? max_poll_interval : min_poll_interval);
     } else {
-      if (now < due_) return;
-      throw no_reply();
+      if (now < next_run_at_) return;
+      throw reply_timeout_failure();
     }
     const auto& sentinel = topology_.endpoint().sentinel;
     while (const auto* const message = connection_->next_message()) {
       if (!sentinel) throw Failure{errc::protocol_error, "the server said more than it was asked"};
       const auto master = announced_master(*message, sentinel->master_name);
       if (!master) continue;
-      is_failover(*message) ? topology_.announced(server_, *master) : topology_.ask_again();
+      is_failover(*message) ? topology_.on_failover_announced(server_, *master)
+                            : topology_.restart_discovery();
     }
   }
 
@@ -134,33 +137,35 @@ class DiscoveryListener final : public Loop::Job {
   Topology& topology_ = connector_->topology();
   const bool is_cluster_ = topology_.is_cluster();
   Loop& loop_;
-  std::size_t index_;
+  std::size_t server_index_;
   Address server_;
   std::shared_ptr<PendingConnection> pending_connection_;  // null if no connection is being opened
   std::unique_ptr<Connection> connection_;                 // null if there is none
-  bool is_asked_ = false;                                  // true while replies are pending
-  Connection::Number first_ = 0;  // the sequence number of the first pending reply
+  bool awaits_replies_ = false;
+  Connection::ReplyNumber first_reply_number_ = 0;
   Replies replies_;
   /// When the server was last queried, or when the last attempt failed.
-  Time asked_at_ = Time::clock::now();
+  Time last_query_at_ = Time::clock::now();
   /// When the pending replies time out or, if there are none, when the next query is due.
-  Time due_ = is_cluster_ ? asked_at_ + longest_pause : asked_at_;
-  Backoff pauses_{milliseconds{100}, longest_pause};  // the back-off after failures
+  Time next_run_at_ = is_cluster_ ? last_query_at_ + max_poll_interval : last_query_at_;
+  Backoff backoff_{milliseconds{100}, max_poll_interval};  // the back-off after failures
 };
 
 /// A loop job that owns the DiscoveryListeners: one for each sentinel, or one for the cluster.
 ///
-/// It runs again whenever the Topology reports a change. With Sentinel it then calls `renew`, and
-/// on a cluster it schedules the listener, which refreshes the slot map.
+/// It runs again whenever the Topology reports a change. With Sentinel it then calls
+/// `on_new_master`, and on a cluster it schedules the listener, which refreshes the slot map.
 class TopologyWatcher final : public Loop::Job {
  public:
-  /// Creates a watcher that has no listeners until its first advance(). `renew` is called when the
-  /// sentinels report a new master, which may lack some of the locks that the Client holds.
-  TopologyWatcher(std::shared_ptr<Connector> connector, Loop& loop, std::function<void()> renew)
-      : connector_(std::move(connector)), loop_(loop), renew_(std::move(renew)) {}
+  /// Creates a watcher that has no listeners until its first advance(). `on_new_master` is called
+  /// when the sentinels report a new master, which may lack some of the locks that the Client
+  /// holds.
+  TopologyWatcher(std::shared_ptr<Connector> connector, Loop& loop,
+                  std::function<void()> on_new_master)
+      : connector_(std::move(connector)), loop_(loop), on_new_master_(std::move(on_new_master)) {}
 
-  /// Starts the listeners that do not exist yet. Then calls `renew` if the endpoint uses Sentinel,
-  /// or schedules the listener of a cluster.
+  /// Starts the listeners that do not exist yet. Then calls `on_new_master` if the endpoint uses
+  /// Sentinel, or schedules the listener of a cluster.
   void advance() noexcept override try {
     const auto& sentinel = topology_.endpoint().sentinel;
     const auto& all = listeners_.all();
@@ -170,7 +175,7 @@ class TopologyWatcher final : public Loop::Job {
       const auto index = sentinel ? all.size() : static_cast<std::uint16_t>(any);
       listeners_.begin(new_shared<DiscoveryListener>(connector_, loop_, index));
     }
-    sentinel ? renew_() : loop_.schedule(*all.front());
+    sentinel ? on_new_master_() : loop_.schedule(*all.front());
   } catch (const std::exception&) {  // out of memory: try again shortly
     loop_.schedule_at(*this, after(Time::clock::now(), milliseconds{100}));
   }
@@ -182,7 +187,7 @@ class TopologyWatcher final : public Loop::Job {
   const std::shared_ptr<Connector> connector_;
   Topology& topology_ = connector_->topology();
   Loop& loop_;
-  const std::function<void()> renew_;
+  const std::function<void()> on_new_master_;
   JobSet<DiscoveryListener> listeners_{loop_};
 };
 

@@ -19,6 +19,7 @@
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
+#include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
 
@@ -32,7 +33,7 @@ namespace redis_lock::detail {
 /// Formats a BLPOP timeout in seconds, rounded down to an integer if `whole_seconds` is true. A
 /// `time` of 1 ms always becomes "0.0011". Avoids printf(), which would use the decimal point of
 /// the locale.
-[[nodiscard]] inline std::string in_seconds(milliseconds time, bool whole_seconds) {
+[[nodiscard]] inline std::string format_blpop_timeout(milliseconds time, bool whole_seconds) {
   // Redis from 6.0 until January 2023 rounds 0.001 down to 0, which blocks forever (redis/redis
   // issue 11687).
   if (time == milliseconds{1}) return "0.0011";
@@ -42,12 +43,12 @@ namespace redis_lock::detail {
   return text.append(".").append(3 - fraction.size(), '0').append(fraction);
 }
 
-/// Parses the reply to PTTL. Returns the remaining lease: without_end if the key has no expiry, and
+/// Parses the reply to PTTL. Returns the remaining lease: no_expiry if the key has no expiry, and
 /// zero if the key does not exist.
 [[nodiscard]] inline milliseconds ttl_of(const Reply& reply) {
   const milliseconds left{integer_of(reply, "PTTL")};
   // -2 means that the key does not exist, and -1 that it has no expiry. Redis 2.6 uses -1 for both.
-  return left.count() == -1 ? without_end
+  return left.count() == -1 ? no_expiry
                             : std::clamp<milliseconds>(left, milliseconds::zero(), longest);
 }
 
@@ -55,10 +56,10 @@ namespace redis_lock::detail {
 ///   signalled         It took a signal.
 ///   timed_out         Its timeout elapsed.
 ///   unblocked         The server ended it early, for example because it became a replica.
-///   moving            It got an ASK redirect, because the slot is migrating.
+///   migrating         It got an ASK redirect, because the slot is migrating.
 ///   refused_fraction  The server accepts only whole seconds as a timeout.
 ///   refused           It got any other reply.
-enum class BlpopResult { signalled, timed_out, unblocked, moving, refused_fraction, refused };
+enum class BlpopResult { signalled, timed_out, unblocked, migrating, refused_fraction, refused };
 
 /// Classifies the reply to a BLPOP.
 [[nodiscard]] inline BlpopResult blpop_result_of(const Reply& reply) {
@@ -66,7 +67,7 @@ enum class BlpopResult { signalled, timed_out, unblocked, moving, refused_fracti
   if (reply.is_nil()) return BlpopResult::timed_out;
   if (!reply.is_error()) return BlpopResult::refused;
   if (contains_text(reply, "timeout is not an integer")) return BlpopResult::refused_fraction;
-  if (reply.is_error("ASK")) return BlpopResult::moving;
+  if (reply.is_error("ASK")) return BlpopResult::migrating;
   return reply.is_error("UNBLOCKED") ? BlpopResult::unblocked : BlpopResult::refused;
 }
 
@@ -88,10 +89,10 @@ enum class BlpopResult { signalled, timed_out, unblocked, moving, refused_fracti
 struct AcquireAttempt {
   /// How an attempt treats the other waiters.
   enum class Approach : unsigned char {
-    direct,     // takes the lock if it is free
-    yielding,   // leaves a free lock to a waiter that is being woken at this moment
-    following,  // needs a BLPOP of 1 ms first, because a release of this Client is unconfirmed
-    waited      // may have taken a signal, by a BLPOP or in an abandoned attempt
+    direct,             // takes the lock if it is free
+    yielding,           // leaves a free lock to a waiter that is being woken at this moment
+    after_own_release,  // needs a BLPOP of 1 ms first, because a release of this Client is unconfirmed
+    waited              // may have taken a signal, by a BLPOP or in an abandoned attempt
   };
 
   const Keys& keys;
@@ -117,17 +118,17 @@ struct AcquireAttempt {
   /// already sent on another connection, but has no reply yet.
   std::optional<ScriptCall> release{};
   /// The indexes of the replies to `release`, and to the SET or the script that replaces it.
-  std::size_t release_at = 0, set_at = 0;
+  std::size_t release_reply_index = 0, set_reply_index = 0;
   /// True if this writer has closed the writer gate, and waits for the readers to release.
   bool holds_writer_gate = false;
 
   /// The outcome of the SET or script. The scripts of a SharedLock and a Semaphore return the first
   /// three as numbers.
-  ///   refused   Another client holds the lock.
-  ///   granted   This id holds the lock.
-  ///   entered   This id has closed the writer gate, but readers remain.
-  ///   unneeded  The awaited value exists, so the lock was not acquired.
-  enum class Grant : unsigned char { refused, granted, entered, unneeded };
+  ///   refused             Another client holds the lock.
+  ///   granted             This id holds the lock.
+  ///   writer_gate_closed  This id has closed the writer gate, but readers remain.
+  ///   unneeded            The awaited value exists, so the lock was not acquired.
+  enum class Grant : unsigned char { refused, granted, writer_gate_closed, unneeded };
 
   /// Returns whether the keys are those of a plain Lock, and not of a SharedLock or a Semaphore.
   [[nodiscard]] bool is_for_lock() const noexcept { return keys.kind == Keys::Kind::lock; }
@@ -138,12 +139,12 @@ struct AcquireAttempt {
   [[nodiscard]] bool is_blocking() const noexcept { return block_time > block_time.zero(); }
   /// Returns whether the attempt only sends PTTL, and so cannot acquire the lock. That is so if it
   /// yields, and is for a Lock or a write lock.
-  [[nodiscard]] bool only_reads() const noexcept { return yields() && !keys.is_set(); }
+  [[nodiscard]] bool only_reads_ttl() const noexcept { return yields() && !keys.is_set(); }
 
   /// Appends the attempt's commands, and records the indexes of their replies. `expire` is the
   /// lease in milliseconds, or empty for a lease without expiry.
   void add_to(Commands& commands, std::string_view expire) {
-    if (only_reads()) {
+    if (only_reads_ttl()) {
       commands.add({"PTTL", keys.lock});
       return;
     }
@@ -151,16 +152,16 @@ struct AcquireAttempt {
     checks_scripting = checks_scripting && is_set;
     if (!abandoned_id.empty())
       add_silent_release(commands, keys, std::exchange(abandoned_id, {}), signal_expire);
-    release_at = commands.size();
+    release_reply_index = commands.size();
     if (release) add_call(commands, *release, SendScript::as_text);
     if (is_blocking()) {
       const auto& signal = holds_writer_gate ? keys.drained : keys.signal;
       if (clears_signal) add_call(commands, probe_call(keys, ProbeMode::inspect, signal_expire));
-      commands.add({"BLPOP", signal, in_seconds(block_time, whole_seconds)});
+      commands.add({"BLPOP", signal, format_blpop_timeout(block_time, whole_seconds)});
     }
-    set_at = commands.size();
+    set_reply_index = commands.size();
     if (!is_set) {
-      add_call(commands, call(expire));
+      add_call(commands, acquire_script_call(expire));
       if (awaited) commands.expect_data();
     } else if (expire.empty()) {
       commands.add({"SET", keys.lock, id, "NX"});
@@ -180,7 +181,7 @@ struct AcquireAttempt {
   /// Returns the script call that replaces SET, for a lease of `expire` milliseconds. The script is
   /// the one for a read lock or a permit, for a write lock, for a Lock with an awaited value, or
   /// for a Lock with fencing. Sends nothing.
-  [[nodiscard]] ScriptCall call(std::string_view expire) const {
+  [[nodiscard]] ScriptCall acquire_script_call(std::string_view expire) const {
     const auto& [lock, signal, fence, kind, peer_key, drained, capacity] = keys;
     const std::string_view waited = approach == Approach::waited ? "waited"
                                     : yields()                   ? "yields"
@@ -204,13 +205,14 @@ struct AcquireAttempt {
     if (is_for_lock()) {
       if (awaited && values.size() == 1) return Grant::unneeded;
       const bool granted = is_fenced() ? reply.kind == Reply::Kind::string : reply.is_ok();
-      expect(reply, granted || reply.is_nil(), is_fenced() ? "the acquire script" : "SET");
+      expect_reply(reply, granted || reply.is_nil(), is_fenced() ? "the acquire script" : "SET");
       return granted ? Grant::granted : Grant::refused;
     }
     if (reply.is_error() && contains_text(reply, "non deterministic"))
       throw Failure{errc::server_error, "SharedLock and Semaphore need Redis 5 or later"};
-    const auto grant = values.size() >= 2 ? enum_of(values.front(), Grant::entered) : std::nullopt;
-    expect(reply, grant.has_value(), "the acquire script");
+    const auto grant =
+        values.size() >= 2 ? enum_of(values.front(), Grant::writer_gate_closed) : std::nullopt;
+    expect_reply(reply, grant.has_value(), "the acquire script");
     return *grant;
   }
 
@@ -224,10 +226,11 @@ struct AcquireAttempt {
   }
 
   /// Returns the remaining lease of the current holder, from the attempt's replies. Returns
-  /// without_end if the lease has no expiry, and zero if the lock is free. Call grant_of() first,
+  /// no_expiry if the lease has no expiry, and zero if the lock is free. Call grant_of() first,
   /// which checks the form of the replies. Throws Failure.
-  [[nodiscard]] milliseconds ttl_in(const Replies& replies) const {
-    return ttl_of(is_for_lock() ? replies[set_at + 1] : replies[set_at].elements[1]);
+  [[nodiscard]] milliseconds remaining_lease_in(const Replies& replies) const {
+    return ttl_of(is_for_lock() ? replies[set_reply_index + 1]
+                                : replies[set_reply_index].elements[1]);
   }
 };
 

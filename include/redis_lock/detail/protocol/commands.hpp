@@ -50,8 +50,8 @@ class Commands {
   Commands& add(const std::string_view* words, std::size_t count, const Script* script = nullptr) {
     const auto* const end = words + count;
     const auto begin = bytes_.size();
-    auto most = longest_header;
-    for (const auto* word = words; word != end; ++word) most += longest_header + word->size() + 2;
+    auto most = max_header_size;
+    for (const auto* word = words; word != end; ++word) most += max_header_size + word->size() + 2;
     bytes_.resize(begin + most);
     auto* at = write_header(&bytes_[begin], '*', count);
     for (const auto* word = words; word != end; ++word) {
@@ -61,12 +61,12 @@ class Commands {
       *at++ = '\n';
     }
     bytes_.resize(static_cast<std::size_t>(at - bytes_.data()));
-    all_.push_back({bytes_.size(), script});
+    entries_.push_back({bytes_.size(), script});
     return *this;
   }
   /// Appends a copy of the command at the given index of `others`. An EVALSHA becomes an EVAL with
   /// the script's text.
-  Commands& add_again(const Commands& others, std::size_t index) {
+  Commands& add_copy_as_eval(const Commands& others, std::size_t index) {
     auto bytes = others.bytes_of(index);
     if (const auto* const script = others.script(index)) {
       bytes_.append(bytes.substr(0, bytes.find('$'))).append("$4\r\nEVAL\r\n$");
@@ -75,7 +75,7 @@ class Commands {
     }
     bytes_.append(bytes);
     expects_data_ = expects_data_ || others.expects_data_;
-    all_.push_back({bytes_.size(), nullptr});
+    entries_.push_back({bytes_.size(), nullptr});
     return *this;
   }
   /// Declares that a reply may carry data of the application, and so may be large: see size_limit.
@@ -88,21 +88,19 @@ class Commands {
   void clear() noexcept {
     expects_data_ = false;
     bytes_.clear();
-    all_.clear();
+    entries_.clear();
   }
 
   /// Returns the RESP encoding of all commands, ready to be written.
   [[nodiscard]] const std::string& bytes() const noexcept { return bytes_; }
 
-  /// Returns the number of commands.
-  [[nodiscard]] std::size_t size() const noexcept { return all_.size(); }
-  /// Returns whether the batch has no commands.
-  [[nodiscard]] bool empty() const noexcept { return all_.empty(); }
+  [[nodiscard]] std::size_t size() const noexcept { return entries_.size(); }
+  [[nodiscard]] bool empty() const noexcept { return entries_.empty(); }
 
   /// Returns whether expect_data() has declared that a reply may be large.
   [[nodiscard]] bool expects_data() const noexcept { return expects_data_; }
   /// Returns the script that the command at this index calls by EVALSHA, or null if it calls none.
-  [[nodiscard]] const Script* script(std::size_t index) const { return all_[index].script; }
+  [[nodiscard]] const Script* script(std::size_t index) const { return entries_[index].script; }
   /// Returns whether the command at this index is a BLPOP, whose reply the server may delay.
   [[nodiscard]] bool is_blpop(std::size_t index) const {
     return begins_with(index, "*3\r\n$5\r\nBLPOP\r\n");
@@ -114,7 +112,7 @@ class Commands {
 
  private:
   /// The largest size of a RESP header: a type byte, 20 digits and CRLF.
-  static constexpr std::size_t longest_header = 1 + 20 + 2;
+  static constexpr std::size_t max_header_size = 1 + 20 + 2;
 
   struct Command {
     /// The offset in bytes_ at which the command ends.
@@ -130,20 +128,20 @@ class Commands {
   }
   /// Returns the RESP encoding of the command at this index. Adding a command invalidates the view.
   [[nodiscard]] std::string_view bytes_of(std::size_t index) const {
-    const auto begin = index == 0 ? 0 : all_[index - 1].end;
-    return std::string_view{bytes_}.substr(begin, all_[index].end - begin);
+    const auto begin = index == 0 ? 0 : entries_[index - 1].end;
+    return std::string_view{bytes_}.substr(begin, entries_[index].end - begin);
   }
   /// Writes a RESP header such as "$5\r\n" at `at`. Returns the address after the header.
   static char* write_header(char* at, char type, std::size_t count) {
     *at = type;
-    at = std::to_chars(at + 1, at + longest_header - 2, count).ptr;
+    at = std::to_chars(at + 1, at + max_header_size - 2, count).ptr;
     *at++ = '\r';
     *at++ = '\n';
     return at;
   }
 
   std::string bytes_;
-  std::vector<Command> all_;
+  std::vector<Command> entries_;
   bool expects_data_ = false;
 };
 
@@ -160,10 +158,10 @@ using Replies = std::vector<Reply>;
 ///   commands()                       Returns the commands of an `exchange` step.
 ///   on_replies(connection, replies)  Handles the replies to those commands. Returns the next step.
 ///   on_pause_end(connection)         Returns the step that follows a `pause` step.
-///   failed(connection)               Is called while a Failure is being handled. Throws to have
+///   on_failure(connection)           Is called while a Failure is being handled. Throws to have
 ///                                    the operation retried or failed, or returns nothing to end
 ///                                    it.
-///   uses_reserved                    A constant: true if the operation may use the connection that
+///   is_batch                         A constant: true if the operation may use the connection that
 ///                                    is reserved for renewals, probes and queued releases.
 ///
 /// The functions that return a step may throw Failure.
@@ -232,7 +230,7 @@ inline void add_call(Commands& commands, const ScriptCall& call,
 /// Returns the value of an integer reply. Throws a Failure for any other reply. `command` names the
 /// command in the message.
 [[nodiscard]] inline long long integer_of(const Reply& reply, const char* command) {
-  expect(reply, reply.kind == Reply::Kind::integer, command);
+  expect_reply(reply, reply.kind == Reply::Kind::integer, command);
   return reply.integer;
 }
 
@@ -248,14 +246,14 @@ template <class Enum>
 
 /// Returns the value of a string reply, or nothing for nil. Throws a Failure for any other reply.
 [[nodiscard]] inline std::optional<std::string> string_of(const Reply& reply, const char* command) {
-  expect(reply, reply.is_nil() || reply.kind == Reply::Kind::string, command);
+  expect_reply(reply, reply.is_nil() || reply.kind == Reply::Kind::string, command);
   if (reply.is_nil()) return std::nullopt;
   return reply.text;
 }
 
 /// Sends one command, and returns its reply, which may be an error reply.
 template <class Link>
-[[nodiscard]] Reply ask(Link& link, const Commands& command) {
+[[nodiscard]] Reply send_command(Link& link, const Commands& command) {
   return std::move(link.exchange(command).front());
 }
 
@@ -264,13 +262,13 @@ template <class Link>
 [[nodiscard]] Reply evaluate(Link& link, const ScriptCall& call) {
   Commands commands;
   add_call(commands, call);
-  return ask(link, commands);
+  return send_command(link, commands);
 }
 
 /// The result of one SCAN command.
-struct Scanned {
+struct ScanPage {
   /// The cursor for the next SCAN, or "0" if the scan is complete.
-  std::string next;
+  std::string next_cursor;
   std::vector<std::string> keys;
 };
 
@@ -296,18 +294,20 @@ struct Scanned {
 /// Sends one SCAN from `cursor`. Returns the next cursor, and the keys found that begin with one of
 /// the prefixes. `prefixes` must not be empty.
 template <class Link>
-[[nodiscard]] Scanned scan(Link& link, const std::vector<std::string_view>& prefixes,
-                           std::string_view cursor) {
+[[nodiscard]] ScanPage scan(Link& link, const std::vector<std::string_view>& prefixes,
+                            std::string_view cursor) {
   Commands command;
   command.add({"SCAN", cursor, "MATCH", scan_pattern(prefixes), "COUNT", "1000"}).expect_data();
-  auto reply = ask(link, command);
-  expect(reply, reply.elements.size() == 2 && reply.elements[1].kind == Reply::Kind::array, "SCAN");
-  Scanned scanned{reply.elements[0].text, {}};
+  auto reply = send_command(link, command);
+  expect_reply(reply, reply.elements.size() == 2 && reply.elements[1].kind == Reply::Kind::array,
+               "SCAN");
+  ScanPage scanned{reply.elements[0].text, {}};
   for (auto& key : reply.elements[1].elements) {
     const bool is_wanted = std::any_of(prefixes.begin(), prefixes.end(), [&](auto prefix) {
       return key.text.compare(0, prefix.size(), prefix) == 0;
     });
-    expect(key, is_wanted || prefixes.size() > 1, "SCAN");  // the pattern of one prefix is exact
+    expect_reply(key, is_wanted || prefixes.size() > 1,
+                 "SCAN");  // the pattern of one prefix is exact
     if (is_wanted) scanned.keys.push_back(std::move(key.text));
   }
   return scanned;
@@ -315,13 +315,13 @@ template <class Link>
 /// Sends one SCAN from `cursor`. Returns the next cursor, and the keys found that begin with
 /// `prefix`.
 template <class Link>
-[[nodiscard]] Scanned scan(Link& link, std::string_view prefix, std::string_view cursor) {
+[[nodiscard]] ScanPage scan(Link& link, std::string_view prefix, std::string_view cursor) {
   return scan(link, std::vector<std::string_view>(1, prefix), cursor);
 }
 
 /// The commands of a batch that must be sent a second time. After NOSCRIPT, they go to the same
 /// server with the script's text. After an ASK redirect, they go to the cluster node to which their
-/// keys are migrating. Send commands(), and pass the replies to replace().
+/// keys are migrating. Send commands(), and pass the replies to merge_replies().
 class Resend {
  public:
   /// `server` is the target of an ASK redirect. If it is Address{}, the commands go to the same
@@ -344,28 +344,27 @@ class Resend {
   /// Adds the command at this index of the original batch, preceded by ASKING after a redirect.
   void add(const Commands& commands, std::size_t index) {
     if (is_for_ask_target()) commands_.add({"ASKING"});
-    commands_.add_again(commands, index);
+    commands_.add_copy_as_eval(commands, index);
     indexes_.push_back(index);
     has_wait_ = has_wait_ || commands.is_wait(index);
   }
 
   /// Returns the target of the ASK redirect, or Address{} if the commands go to the same server.
   [[nodiscard]] const Address& server() const noexcept { return server_; }
-  /// Returns whether the commands go to the target of an ASK redirect.
   [[nodiscard]] bool is_for_ask_target() const noexcept { return server_ != Address{}; }
 
   /// Returns the commands to resend, including any ASKING before each.
   [[nodiscard]] const Commands& commands() const noexcept { return commands_; }
   /// Returns how long the server may delay its replies: `time`, which is the limit of the original
   /// batch, if a WAIT is resent, and otherwise zero.
-  [[nodiscard]] milliseconds longest_wait(milliseconds time) const noexcept {
+  [[nodiscard]] milliseconds block_time(milliseconds time) const noexcept {
     return has_wait_ ? time : milliseconds::zero();
   }
 
   /// Moves the new replies from `again` to their positions in `first`, the replies to the original
   /// batch. No command is resent twice: another NOSCRIPT becomes a final error, and another
   /// redirect becomes TRYAGAIN, which is retried like any error of a slot migration.
-  void replace(Replies& first, Replies& again) const {
+  void merge_replies(Replies& first, Replies& again) const {
     for (std::size_t i = 0; i < indexes_.size(); ++i) {
       auto& reply = again[is_for_ask_target() ? 2 * i + 1 : i];
       if (reply.is_error("NOSCRIPT")) reply.text.insert(0, "ERR ");
@@ -376,7 +375,7 @@ class Resend {
   }
   /// Marks the affected replies in `first` as lost, by giving them Reply::Kind::other. Call it if
   /// the ASK target has failed.
-  void lose(Replies& first) const {
+  void mark_replies_lost(Replies& first) const {
     for (const auto index : indexes_) {
       first[index] = {};
       first[index].kind = Reply::Kind::other;

@@ -56,8 +56,8 @@ class ContentionTable {
   /// entry of another lock.
   void store(std::size_t hash, Contention contention) noexcept {
     // A lock without contention writes nothing, and so evicts nothing.
-    const auto value = value_of(contention);
-    if (value == value_of(find(hash))) return;
+    const auto value = pack(contention);
+    if (value == pack(find(hash))) return;
     entries_[hash % size].store((hash & ~value_mask) | value, std::memory_order_relaxed);
   }
 
@@ -75,7 +75,7 @@ class ContentionTable {
   static constexpr std::size_t value_mask = 7;
 
   /// Packs `contention` into the bits of value_mask: was_held in bit 0, and short_waits above it.
-  [[nodiscard]] static std::size_t value_of(Contention contention) noexcept {
+  [[nodiscard]] static std::size_t pack(Contention contention) noexcept {
     return contention.short_waits << 1U | (contention.was_held ? 1U : 0U);
   }
 

@@ -27,7 +27,7 @@ struct SentinelChannel {
   std::string_view name;
   /// The indexes of the group's name and of the new host among the words of a message. The port
   /// follows the host.
-  std::size_t group_at, host_at;
+  std::size_t group_word_index, host_word_index;
 };
 /// The channels to subscribe to. Most sentinels announce a failover by +switch-master. The sentinel
 /// that leads the failover may send that minutes later, but already returns the new master from the
@@ -42,11 +42,11 @@ inline constexpr std::array sentinel_channels{SentinelChannel{"+switch-master", 
                                                              std::string_view group) {
   if (message.elements.size() < 3) return std::nullopt;
   const auto words = parts_of(message.elements[2].text, ' ');
-  for (const auto& [name, group_at, host_at] : sentinel_channels) {
-    const bool is_whole = words.size() > std::max(group_at, host_at + 1);
-    if (message.elements[1].text != name || !is_whole || words[group_at] != group) continue;
-    const auto port = leading_number<std::uint16_t>(words[host_at + 1], 0);
-    if (port != 0) return Address{std::string(words[host_at]), port};
+  for (const auto& [name, group_word_index, host_word_index] : sentinel_channels) {
+    const bool is_whole = words.size() > std::max(group_word_index, host_word_index + 1);
+    if (message.elements[1].text != name || !is_whole || words[group_word_index] != group) continue;
+    const auto port = leading_number<std::uint16_t>(words[host_word_index + 1], 0);
+    if (port != 0) return Address{std::string(words[host_word_index]), port};
   }
   return std::nullopt;
 }
@@ -63,7 +63,7 @@ struct MasterReport {
   /// Sentinel's config-epoch, which grows with each failover, or 0 if it is unknown.
   long long epoch = 0;
   /// The cluster id of the reporting node, or empty if it is unknown.
-  std::string reporter{};
+  std::string reporter_id{};
 };
 
 /// Decides where the masters are, from the reports of several discovery servers (sentinels or
@@ -72,34 +72,38 @@ struct MasterReport {
 /// Any single server may be partitioned, out of date or replaced, and a wrong master could grant
 /// locks that are held. So each server has one vote, however often and however quickly it replies.
 ///
-/// Start a round with begin(), query the servers that next() returns, and record their replies
-/// until is_decided() is true. Then call decide(). Does no I/O, and is not synchronised.
+/// Start a round with begin_round(), query the servers that next_to_query() returns, and record
+/// their replies until is_decided() is true. Then call decide(). Does no I/O, and is not
+/// synchronised.
 class MasterVotes {
  public:
-  /// Creates a vote that has no voters until begin(). `named` lists the cluster nodes in the user's
-  /// Endpoint. If it is empty, the voters are sentinels.
-  explicit MasterVotes(std::vector<Address> named) : named_(std::move(named)) {}
+  /// Creates a vote that has no voters until begin_round(). `configured_nodes` lists the cluster
+  /// nodes in the user's Endpoint. If it is empty, the voters are sentinels.
+  explicit MasterVotes(std::vector<Address> configured_nodes)
+      : configured_nodes_(std::move(configured_nodes)) {}
 
   /// Starts a round of queries to `servers`. A sentinel's earlier report counts until the sentinel
   /// replies or fails, because its epoch shows how old it is. Earlier reports of cluster nodes are
   /// dropped.
-  void begin(const std::vector<Address>& servers) {
+  void begin_round(const std::vector<Address>& servers) {
     auto earlier = std::exchange(voters_, {});
     for (const auto& server : servers) {
       if (find(voters_, server) != voters_.end()) continue;
       const auto known = find(earlier, server);
       auto& voter = voters_.emplace_back(known == earlier.end() ? Voter{server} : *known);
       voter.has_responded = false;
-      voter.is_named = is_among(server, named_);
+      voter.is_configured = is_among(server, configured_nodes_);
       if (is_cluster()) voter.report.reset();
     }
   }
   /// Returns the next server to query, and marks it as being queried. Returns nothing if no server
   /// is left, or if too many queries are in flight.
-  [[nodiscard]] std::optional<Address> next() {
-    if (count([](const Voter& each) { return each.is_asked; }) == most_asked) return std::nullopt;
+  [[nodiscard]] std::optional<Address> next_to_query() {
+    if (count_voters([](const Voter& each) { return each.is_being_queried; }) ==
+        max_queries_in_flight)
+      return std::nullopt;
     for (auto& voter : voters_) {
-      if (!voter.has_responded && !std::exchange(voter.is_asked, true)) return voter.server;
+      if (!voter.has_responded && !std::exchange(voter.is_being_queried, true)) return voter.server;
     }
     return std::nullopt;
   }
@@ -110,13 +114,13 @@ class MasterVotes {
     if (voter == voters_.end()) return;
     for (auto& other : voters_) {
       const bool is_identifiable =
-          &other != &*voter && other.report && report && !report->reporter.empty();
-      if (!is_identifiable || other.report->reporter != report->reporter) continue;
-      other.is_named = other.is_named || voter->is_named;
+          &other != &*voter && other.report && report && !report->reporter_id.empty();
+      if (!is_identifiable || other.report->reporter_id != report->reporter_id) continue;
+      other.is_configured = other.is_configured || voter->is_configured;
       voters_.erase(voter);
       return;
     }
-    voter->is_asked = false;
+    voter->is_being_queried = false;
     voter->has_responded = true;
     voter->has_failed = !report;
     voter->report = std::move(report);
@@ -128,55 +132,56 @@ class MasterVotes {
   /// * All reports agree and confirm `known`, and only servers that failed last time are missing.
   /// * A majority has replied, and the best report has enough votes or a later epoch than all
   ///   others.
-  [[nodiscard]] bool is_decided(const MasterReport& known, bool works) const {
-    if (count([](const Voter& each) { return !each.has_responded; }) == 0) return true;
+  [[nodiscard]] bool is_decided(const MasterReport& known, bool master_works) const {
+    if (count_voters([](const Voter& each) { return !each.has_responded; }) == 0) return true;
     const auto awaited =
-        count([](const Voter& each) { return !each.has_responded && !each.has_failed; });
-    const auto all = candidates(known.map);
+        count_voters([](const Voter& each) { return !each.has_responded && !each.has_failed; });
+    const auto all = ranked_candidates(known.map);
     if (awaited == 0 && all.size() == 1) {
       const auto& map = all.front().report->map;
-      if (is_cluster() ? map.has_any_of(known.map) : works && map == known.map) return true;
+      if (is_cluster() ? map.shares_node_with(known.map) : master_works && map == known.map)
+        return true;
     }
-    return has_majority() &&
-           (all.front().votes >= enough() || all[0].report->epoch > all[1].report->epoch);
+    return has_enough_reports() &&
+           (all.front().votes >= votes_needed() || all[0].report->epoch > all[1].report->epoch);
   }
-  /// Returns whether there is a report from any server.
   [[nodiscard]] bool has_report() const {
-    return count([](const Voter& each) { return each.report.has_value(); }) > 0;
+    return count_voters([](const Voter& each) { return each.report.has_value(); }) > 0;
   }
 
   /// Returns the report to follow, and changes nothing. That is usually the report with the highest
   /// epoch, and then the most votes. It is `known` if only a minority contradicts a master that
   /// works, or would shrink or replace a cluster's map. Requires has_report().
   ///
-  /// `known` is the previous decision. `works` is true if a connection to its master has been
-  /// opened. `out_of_reach` lists the masters to which no connection could be opened since then.
-  /// They are avoided, unless a majority reports them.
-  [[nodiscard]] MasterReport decide(const MasterReport& known, bool works,
+  /// `known` is the previous decision. `master_works` is true if a connection to its master has
+  /// been opened. `out_of_reach` lists the masters to which no connection could be opened since
+  /// then. They are avoided, unless a majority reports them.
+  [[nodiscard]] MasterReport decide(const MasterReport& known, bool master_works,
                                     const std::vector<Address>& out_of_reach) const {
-    auto all = candidates(known.map);
+    auto all = ranked_candidates(known.map);
     if (is_cluster()) {
       const auto is_known = [&](const Candidate& each) {
-        return each.report->map.has_any_of(known.map);
+        return each.report->map.shares_node_with(known.map);
       };
       const bool is_gone = std::none_of(all.begin(), all.end(), is_known);
       // A minority may have left the cluster, or belong to another one, so it must not shrink or
       // replace the known map. But if no report has any known node, the cluster may have been
       // rebuilt. Then follow the majority of the nodes that the user has named.
       const auto is_good = [&](const Candidate& each) {
-        return each.votes >= enough() || known.map.size() == 0 ||
-               (is_gone ? is_named_by_most(each.report->map)
-                        : is_known(each) && each.report->map.size() >= known.map.size());
+        return each.votes >= votes_needed() || known.map.owned_slot_count() == 0 ||
+               (is_gone ? most_configured_nodes_report(each.report->map)
+                        : is_known(each) &&
+                              each.report->map.owned_slot_count() >= known.map.owned_slot_count());
       };
       const auto good = std::find_if(all.begin(), all.end(), is_good);
       return good == all.end() ? known : *good->report;
     }
     // A minority of the sentinels cannot replace a master that works.
-    if (works && !has_majority()) all.insert(all.begin(), {&known, enough()});
+    if (master_works && !has_enough_reports()) all.insert(all.begin(), {&known, votes_needed()});
     const auto first = all.front();
     // Follow a majority even if its master is unreachable, as during a restart. The alternative may
     // be a former master with stale data, which would grant locks that are held.
-    if (has_majority() && first.votes >= enough()) return *first.report;
+    if (has_enough_reports() && first.votes >= votes_needed()) return *first.report;
     for (const auto& each : all) {
       const bool is_old = each.report->epoch < first.report->epoch && each.votes <= first.votes;
       if (!is_old && !is_among(each.report->map.owner(0), out_of_reach)) return *each.report;
@@ -185,20 +190,18 @@ class MasterVotes {
   }
 
  private:
-  /// The largest number of queries in flight.
-  static constexpr std::size_t most_asked = 8;
+  static constexpr std::size_t max_queries_in_flight = 8;
   /// The number of equal reports that counts as a majority, however many voters there are.
-  static constexpr std::size_t most_needed = 4;
+  static constexpr std::size_t max_votes_needed = 4;
 
   /// One discovery server, and the state of the query to it.
   struct Voter {
     Address server;
     /// True while a query is in flight, which may be one from an earlier round.
-    bool is_asked = false;
+    bool is_being_queried = false;
     /// True if the server has replied or failed since the current round began.
     bool has_responded = false;
-    /// True if the user's Endpoint names this server.
-    bool is_named = false;
+    bool is_configured = false;
     /// True if the latest finished query to this server has failed.
     bool has_failed = false;
     std::optional<MasterReport> report{};
@@ -216,32 +219,34 @@ class MasterVotes {
     return std::find_if(voters.begin(), voters.end(),
                         [&](const Voter& each) { return each.server == server; });
   }
-  /// Returns the number of voters for which `counts(voter)` is true.
-  [[nodiscard]] std::size_t count(bool (*counts)(const Voter&)) const {
+  [[nodiscard]] std::size_t count_voters(bool (*counts)(const Voter&)) const {
     return static_cast<std::size_t>(std::count_if(voters_.begin(), voters_.end(), counts));
   }
   /// Returns true if the voters are cluster nodes, and false if they are sentinels.
-  [[nodiscard]] bool is_cluster() const noexcept { return !named_.empty(); }
+  [[nodiscard]] bool is_cluster() const noexcept { return !configured_nodes_.empty(); }
   /// Returns whether more than half of the servers that the user has named report `map`.
-  [[nodiscard]] bool is_named_by_most(const SlotMap& map) const {
+  [[nodiscard]] bool most_configured_nodes_report(const SlotMap& map) const {
     std::ptrdiff_t balance = 0;
     for (const auto& each : voters_) {
-      if (each.is_named) balance += each.report && each.report->map == map ? 1 : -1;
+      if (each.is_configured) balance += each.report && each.report->map == map ? 1 : -1;
     }
     return balance > 0;
   }
   /// Returns the number of votes that counts as a majority: more than half of the known discovery
-  /// servers, but no more than most_needed.
-  [[nodiscard]] std::size_t enough() const { return std::min(voters_.size() / 2 + 1, most_needed); }
+  /// servers, but no more than max_votes_needed.
+  [[nodiscard]] std::size_t votes_needed() const {
+    return std::min(voters_.size() / 2 + 1, max_votes_needed);
+  }
   /// Returns whether enough discovery servers have sent reports in this round, whether or not they
-  /// agree. Enough is more than half of the known servers, or most_needed if that is fewer.
-  [[nodiscard]] bool has_majority() const {
-    return count([](const Voter& each) { return each.has_responded && each.report; }) >= enough();
+  /// agree. Enough is more than half of the known servers, or max_votes_needed if that is fewer.
+  [[nodiscard]] bool has_enough_reports() const {
+    return count_voters([](const Voter& each) { return each.has_responded && each.report; }) >=
+           votes_needed();
   }
 
   /// Returns the distinct reports, the best first. They are ranked by epoch, then by votes, then by
   /// whether they equal `known`, and then by the number of slots that they cover.
-  [[nodiscard]] std::vector<Candidate> candidates(const SlotMap& known) const {
+  [[nodiscard]] std::vector<Candidate> ranked_candidates(const SlotMap& known) const {
     std::vector<Candidate> all;
     for (const auto& voter : voters_) {
       if (!voter.report) continue;
@@ -258,7 +263,7 @@ class MasterVotes {
     }
     const auto rank = [&](const Candidate& each) {
       const auto& map = each.report->map;
-      return std::tuple{each.report->epoch, each.votes, map == known, map.size()};
+      return std::tuple{each.report->epoch, each.votes, map == known, map.owned_slot_count()};
     };
     const auto is_better = [&](const auto& a, const auto& b) { return rank(a) > rank(b); };
     // An insertion sort, because std::sort() would generate a lot of code for a few elements.
@@ -268,7 +273,7 @@ class MasterVotes {
     return in_order;
   }
 
-  const std::vector<Address> named_;
+  const std::vector<Address> configured_nodes_;
   std::vector<Voter> voters_;
 };
 
@@ -280,47 +285,49 @@ class IdentityCheck {
   /// Creates a check that accepts any server, and sends nothing.
   IdentityCheck() = default;
   /// Returns a check that accepts only a master, according to ROLE.
-  [[nodiscard]] static IdentityCheck to_master() { return {Commands{}.add({"ROLE"}), {}, {}}; }
+  [[nodiscard]] static IdentityCheck for_master() { return {Commands{}.add({"ROLE"}), {}, {}}; }
   /// Returns a check that accepts only the cluster node with this `id`. Another server may have
   /// taken over the node's `address`.
-  [[nodiscard]] static IdentityCheck to_member(Address address, std::string id) {
+  [[nodiscard]] static IdentityCheck for_cluster_node(Address address, std::string id) {
     return {Commands{}.add({"CLUSTER", "MYID"}), std::move(address), std::move(id)};
   }
 
   /// Returns the commands to send next. They are empty once the check has passed.
-  [[nodiscard]] const Commands& question() const noexcept { return question_; }
+  [[nodiscard]] const Commands& next_commands() const noexcept { return next_commands_; }
 
-  /// Handles the replies to question(). Throws a transient Failure if the server is not a master,
-  /// or not the cluster node with the expected id, whichever this check requires. If the server
-  /// refuses CLUSTER MYID, question() becomes CLUSTER SLOTS, which also shows the id. Otherwise the
-  /// check has passed, and question() becomes empty.
+  /// Handles the replies to next_commands(). Throws a transient Failure if the server is not a
+  /// master, or not the cluster node with the expected id, whichever this check requires. If the
+  /// server refuses CLUSTER MYID, next_commands() becomes CLUSTER SLOTS, which also shows the id.
+  /// Otherwise the check has passed, and next_commands() becomes empty.
   void on_replies(const Replies& replies) {
     const auto& reply = replies.front();
-    question_.clear();
+    next_commands_.clear();
     if (is_transient_error(reply)) throw failure_of(reply);
-    if (id_.empty()) return expect_master(reply);
+    if (expected_id_.empty()) return expect_master(reply);
     // If the ACL forbids CLUSTER MYID, or the server is too old for it, use CLUSTER SLOTS.
-    if (reply.is_error() && !std::exchange(has_no_id_, true)) {
-      question_.add({"CLUSTER", "SLOTS"});
+    if (reply.is_error() && !std::exchange(myid_was_refused_, true)) {
+      next_commands_.add({"CLUSTER", "SLOTS"});
       return;
     }
-    const auto id = has_no_id_ ? id_in(reply) : reply.text;
-    if (id == id_) return;
+    const auto id = myid_was_refused_ ? node_id_in(reply) : reply.text;
+    if (id == expected_id_) return;
     throw Failure{errc::connection_failed, "another server has this address now",
                   Failure::Kind::transient};
   }
 
  private:
-  /// Creates a check that begins by sending `question`. It requires the cluster node `id` at
+  /// Creates a check that begins by sending `first_commands`. It requires the cluster node `id` at
   /// `address`, or any master if `id` is empty.
-  IdentityCheck(Commands question, Address address, std::string id)
-      : question_(std::move(question)), address_(std::move(address)), id_(std::move(id)) {}
+  IdentityCheck(Commands first_commands, Address address, std::string id)
+      : next_commands_(std::move(first_commands)),
+        address_(std::move(address)),
+        expected_id_(std::move(id)) {}
 
   /// Throws unless the reply to ROLE is that of a master. Redis Software and Redis Cloud do not
   /// have ROLE, so there the sentinel is trusted.
   static void expect_master(const Reply& role) {
     if (role.is_error("ERR unknown command")) return;
-    expect(role, !role.elements.empty(), "ROLE");
+    expect_reply(role, !role.elements.empty(), "ROLE");
     if (role.elements.front().text != "master") {
       throw Failure{errc::connection_failed, "it is a replica, by now or still",
                     Failure::Kind::transient};
@@ -328,15 +335,15 @@ class IdentityCheck {
   }
   /// Returns the id that the server lists for its own address in CLUSTER SLOTS. Returns an empty
   /// string if that address is not listed, or if `slots` is an error, as it is outside a cluster.
-  [[nodiscard]] std::string id_in(const Reply& slots) const {
+  [[nodiscard]] std::string node_id_in(const Reply& slots) const {
     return slots.is_error() ? std::string{} : SlotMap{slots, address_}.id_of(address_);
   }
 
-  Commands question_;
+  Commands next_commands_;
   Address address_;
-  std::string id_;
+  std::string expected_id_;
   /// True if CLUSTER MYID has failed, so that the next reply is that of CLUSTER SLOTS.
-  bool has_no_id_ = false;
+  bool myid_was_refused_ = false;
 };
 
 }  // namespace redis_lock::detail

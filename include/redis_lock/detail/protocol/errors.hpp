@@ -19,7 +19,7 @@
 namespace redis_lock::detail {
 
 /// How an operation treats an error reply.
-enum class Decision {
+enum class ErrorClass {
   /// Retried like a lost connection, until retry_for has elapsed.
   transient,
   /// Reported immediately, because a retry would get the same reply.
@@ -28,66 +28,66 @@ enum class Decision {
   credentials
 };
 
-/// The Decision for error replies that begin with `words`. The table covers Redis 2.6 to 8.4,
+/// The ErrorClass for error replies that begin with `words`. The table covers Redis 2.6 to 8.4,
 /// Valkey 7.2 to 9.1 and their Sentinels. An error that is not listed is final.
 struct KnownError {
   std::string_view words;
-  Decision decision;
+  ErrorClass error_class;
 };
 
 // clang-format off
 inline constexpr std::array known_errors{
     // The server is not ready yet, or is busy. That ends by itself.
-    KnownError{"LOADING", Decision::transient},     // it loads its data after a start
-    KnownError{"BUSY", Decision::transient},        // it runs a slow script or a module's command
-    KnownError{"ERR max number of clients", Decision::transient},
+    KnownError{"LOADING", ErrorClass::transient},     // it loads its data after a start
+    KnownError{"BUSY", ErrorClass::transient},        // it runs a slow script or a module's command
+    KnownError{"ERR max number of clients", ErrorClass::transient},
     // Sent to a blocked client when the server becomes a replica.
-    KnownError{"UNBLOCKED", Decision::transient},
+    KnownError{"UNBLOCKED", ErrorClass::transient},
 
     // A failover or a slot migration is in progress. This server or its successor will soon serve
     // the keys.
-    KnownError{"READONLY", Decision::transient},    // the server is a replica, already or still
-    KnownError{"MASTERDOWN", Decision::transient},  // a replica that has lost its master
+    KnownError{"READONLY", ErrorClass::transient},    // the server is a replica, already or still
+    KnownError{"MASTERDOWN", ErrorClass::transient},  // a replica that has lost its master
     // min-replicas-to-write is not met until replicas attach to a new master.
-    KnownError{"NOREPLICAS", Decision::transient},
-    KnownError{"CLUSTERDOWN", Decision::transient},
-    KnownError{"TRYAGAIN", Decision::transient},    // the keys of one command are on two servers
-    KnownError{"IDONTKNOW", Decision::transient},   // a Sentinel that has just started
+    KnownError{"NOREPLICAS", ErrorClass::transient},
+    KnownError{"CLUSTERDOWN", ErrorClass::transient},
+    KnownError{"TRYAGAIN", ErrorClass::transient},    // the keys of one command are on two servers
+    KnownError{"IDONTKNOW", ErrorClass::transient},   // a Sentinel that has just started
     // The equivalent of READONLY for WAIT.
-    KnownError{"ERR WAIT cannot be used with", Decision::transient},
+    KnownError{"ERR WAIT cannot be used with", ErrorClass::transient},
 
     // Inside scripts, MASTERDOWN and some kinds of CLUSTERDOWN have other texts: see also
-    // decision_on(). The script has written nothing yet.
-    KnownError{"ERR Script attempted to access a slot not served", Decision::transient},
-    KnownError{"ERR Can not execute the command on a stale replica", Decision::transient},
+    // classify_error(). The script has written nothing yet.
+    KnownError{"ERR Script attempted to access a slot not served", ErrorClass::transient},
+    KnownError{"ERR Can not execute the command on a stale replica", ErrorClass::transient},
 
     // The server cannot save its data, and refuses all writes: SET, BLPOP, extensions and releases.
     // That lasts until its disk has room again, which is usually longer than retry_for, so the
     // administrator must know immediately. A renewal is still retried until the lease expires, as
     // after any error. A release stays queued: see is_write_suspension().
-    KnownError{"MISCONF", Decision::final},
+    KnownError{"MISCONF", ErrorClass::final},
 
     // The server is out of memory, which only other clients can change. Releases and extensions
     // still run: a release frees memory before it needs any, and an extension needs none.
-    KnownError{"OOM", Decision::final},
+    KnownError{"OOM", ErrorClass::final},
 
     // The server requires other credentials than those of the Endpoint.
-    KnownError{"NOAUTH", Decision::credentials},
-    KnownError{"WRONGPASS", Decision::credentials},
-    KnownError{"ERR operation not permitted", Decision::credentials},  // NOAUTH of Redis 2.6
-    KnownError{"ERR invalid password", Decision::credentials},         // WRONGPASS before Redis 6
+    KnownError{"NOAUTH", ErrorClass::credentials},
+    KnownError{"WRONGPASS", ErrorClass::credentials},
+    KnownError{"ERR operation not permitted", ErrorClass::credentials},  // NOAUTH of Redis 2.6
+    KnownError{"ERR invalid password", ErrorClass::credentials},         // WRONGPASS before Redis 6
     // Before Redis 6, the reply to a needless AUTH.
-    KnownError{"ERR Client sent AUTH, but no password is set", Decision::credentials},
-    KnownError{"ERR AUTH <password> called without any password configured", Decision::credentials},
+    KnownError{"ERR Client sent AUTH, but no password is set", ErrorClass::credentials},
+    KnownError{"ERR AUTH <password> called without any password configured", ErrorClass::credentials},
     // The reply to a long command before AUTH.
-    KnownError{"ERR Protocol error: unauthenticated", Decision::credentials},
+    KnownError{"ERR Protocol error: unauthenticated", ErrorClass::credentials},
 };
 // clang-format on
 
 /// Returns the part of an error's text that begins with its code. Since Redis 7, the code comes
 /// first, and the script is named after it. Earlier versions wrap an error inside a script:
 ///   ERR Error running script (call to f_<sha>): @user_script:3: @user_script: 3: -NOREPLICAS …
-[[nodiscard]] inline std::string_view without_wrapping(std::string_view text) {
+[[nodiscard]] inline std::string_view without_script_wrapper(std::string_view text) {
   constexpr std::string_view marker = "@user_script";
   const auto at = text.rfind(marker);
   if (at == text.npos) return text;
@@ -98,18 +98,18 @@ inline constexpr std::array known_errors{
 /// Returns whether the error with this text is transient, final, or about credentials. Looks up its
 /// first whole words in known_errors. An error that is not listed is final, unless it says that the
 /// cluster is down.
-[[nodiscard]] inline Decision decision_on(std::string_view error_text) {
-  const auto text = without_wrapping(error_text);
-  for (const auto& [words, decision] : known_errors) {
+[[nodiscard]] inline ErrorClass classify_error(std::string_view error_text) {
+  const auto text = without_script_wrapper(error_text);
+  for (const auto& [words, error_class] : known_errors) {
     if (!begins_with(text, words)) continue;
     const bool ends = text.size() == words.size() ||
                       std::string_view{" .,:\r\n"}.find(text[words.size()]) != text.npos;
-    if (ends) return decision;
+    if (ends) return error_class;
   }
   // CLUSTERDOWN for a command inside a script. Each version begins the text differently, and Valkey
   // 9.1 includes the command's name.
   const bool is_down = text.find(" while the cluster is down") != text.npos;
-  return is_down ? Decision::transient : Decision::final;
+  return is_down ? ErrorClass::transient : ErrorClass::final;
 }
 
 /// Returns whether this is an error that a server may send just before it closes the connection,
@@ -127,7 +127,6 @@ inline constexpr std::array known_errors{
   return reply.is_error("NOPERM") || reply.is_error("MISCONF");
 }
 
-/// Returns whether the text of a reply contains `words`.
 [[nodiscard]] inline bool contains_text(const Reply& reply, const char* words) {
   return reply.text.find(words) != std::string::npos;
 }
@@ -167,43 +166,43 @@ inline constexpr std::array known_errors{
 }
 
 /// Converts an error reply to a Failure with the same text. An error about credentials gives a
-/// final authentication_failed. Any other gives server_error, which is transient if decision_on()
-/// says so. A final server_error may have advice appended.
+/// final authentication_failed. Any other gives server_error, which is transient if
+/// classify_error() says so. A final server_error may have advice appended.
 [[nodiscard]] inline Failure failure_of(const Reply& error) {
-  const auto decision = decision_on(error.text);
-  if (decision == Decision::credentials) return {errc::authentication_failed, error.text};
-  if (decision == Decision::final) return {errc::server_error, error.text + advice_on(error)};
+  const auto error_class = classify_error(error.text);
+  if (error_class == ErrorClass::credentials) return {errc::authentication_failed, error.text};
+  if (error_class == ErrorClass::final) return {errc::server_error, error.text + advice_on(error)};
   return {errc::server_error, error.text, Failure::Kind::transient};
 }
 
-/// Returns whether the reply is an error that decision_on() classifies as worth a retry.
+/// Returns whether the reply is an error that classify_error() classifies as worth a retry.
 [[nodiscard]] inline bool is_transient_error(const Reply& reply) {
-  return reply.is_error() && decision_on(reply.text) == Decision::transient;
+  return reply.is_error() && classify_error(reply.text) == ErrorClass::transient;
 }
 
 /// Returns whether the error with this text refuses all writes until the server has disk space
 /// (MISCONF) or memory (OOM) again. The command or script has written nothing. These errors are
 /// final, but a release that gets one is resent, because the lock would stay taken for its lease.
 [[nodiscard]] inline bool is_write_suspension(std::string_view error_text) {
-  const auto text = without_wrapping(error_text);
+  const auto text = without_script_wrapper(error_text);
   return begins_with(text, "MISCONF ") || begins_with(text, "OOM ");
 }
 
 /// The text of the failure to open a socket when the process has no descriptor left.
-inline constexpr const char* descriptor_limit{
+inline constexpr const char* descriptor_limit_message{
     "Too many open files: the process has reached its limit of descriptors (ulimit -n)"};
 
 /// Returns whether a connection failed only because of a limit on the number of connections: the
 /// process has run out of descriptors, or the server has reached its maxclients.
 [[nodiscard]] inline bool is_connection_limit(const Failure& failure) {
   const std::string_view text{failure.what()};
-  return text.find(descriptor_limit) != text.npos ||
+  return text.find(descriptor_limit_message) != text.npos ||
          text.find("ERR max number of clients") != text.npos;
 }
 
 /// Returns whether the server has replied that it is a replica, or has just become one.
 [[nodiscard]] inline bool is_from_replica(const Failure& failure) {
-  const auto text = without_wrapping(failure.what());
+  const auto text = without_script_wrapper(failure.what());
   return begins_with(text, "READONLY") || begins_with(text, "UNBLOCKED") ||
          begins_with(text, "MASTERDOWN");
 }
@@ -212,8 +211,8 @@ inline constexpr const char* descriptor_limit{
 /// as NOREPLICAS or BUSY, and not about the keys of one command.
 [[nodiscard]] inline bool refuses_all_keys(const Failure& failure) {
   return failure.code() == errc::server_error &&
-         decision_on(failure.what()) == Decision::transient &&
-         !begins_with(without_wrapping(failure.what()), "TRYAGAIN");
+         classify_error(failure.what()) == ErrorClass::transient &&
+         !begins_with(without_script_wrapper(failure.what()), "TRYAGAIN");
 }
 
 /// Returns whether the error shows that a key migrated to another node while a script ran. A resent
@@ -273,17 +272,17 @@ inline void expect_no_error(const Reply& reply) {
 }
 
 /// Checks the reply to `command`. Throws a Failure if the reply is an error. The caller passes as
-/// `is_of_the_kind` whether the reply has the type that `command` should return. If it is false,
+/// `has_expected_type` whether the reply has the type that `command` should return. If it is false,
 /// throws a Failure with errc::protocol_error.
 ///
 /// If the error says that a key migrated to another cluster node while a script ran, the Failure is
 /// transient, so the command may be sent again. Use this function only for commands that are safe
 /// to resend.
-inline void expect(const Reply& reply, bool is_of_the_kind, const char* command) {
+inline void expect_reply(const Reply& reply, bool has_expected_type, const char* command) {
   if (is_about_a_moved_key(reply))
     throw Failure{errc::server_error, reply.text, Failure::Kind::transient};
   expect_no_error(reply);
-  if (!is_of_the_kind) {
+  if (!has_expected_type) {
     throw Failure{errc::protocol_error, std::string("unexpected reply to ") + command};
   }
 }

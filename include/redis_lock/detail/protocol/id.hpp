@@ -13,7 +13,7 @@
 namespace redis_lock::detail {
 
 /// Separates the text of Options::id from the random digits that make each id unique.
-inline constexpr char id_mark = '\x1f';
+inline constexpr char id_separator = '\x1f';
 /// The suffix of a placeholder id. A placeholder reserves a released lock for Options::min_hold. A
 /// delayed command with the original id then finds another holder, and cannot extend the lease.
 inline constexpr std::string_view placeholder_suffix{"\x1fkept"};
@@ -25,11 +25,11 @@ inline constexpr std::string_view placeholder_suffix{"\x1fkept"};
          id.substr(id.size() - placeholder_suffix.size()) == placeholder_suffix;
 }
 
-/// Returns an id as it is shown to users: without placeholder_suffix, and without the id_mark and
-/// random digits that follow the text of Options::id.
+/// Returns an id as it is shown to users: without placeholder_suffix, and without the id_separator
+/// and random digits that follow the text of Options::id.
 [[nodiscard]] inline std::string_view display_id(std::string_view id) {
   if (is_placeholder(id)) id.remove_suffix(placeholder_suffix.size());
-  if (id.size() < 34 || id[id.size() - 33] != id_mark) return id;
+  if (id.size() < 34 || id[id.size() - 33] != id_separator) return id;
   const bool is_fresh = id.find_first_not_of("0123456789abcdef", id.size() - 32) == id.npos;
   return id.substr(0, id.size() - (is_fresh ? 33 : 0));
 }

@@ -63,10 +63,11 @@ struct AwaitedValue {
 
 /// Appends plain commands that wake a waiter, for cases in which no script can do so. They push an
 /// element onto the list with the key `signal`, and make that list expire after `expire`
-/// milliseconds. If `is_only` is true, they first delete the list with any earlier signals.
+/// milliseconds. If `replaces_old_signals` is true, they first delete the list with any earlier
+/// signals.
 inline void add_signal(Commands& commands, std::string_view signal, std::string_view expire,
-                       bool is_only = true) {
-  if (is_only) commands.add({"DEL", signal});
+                       bool replaces_old_signals = true) {
+  if (replaces_old_signals) commands.add({"DEL", signal});
   commands.add({"LPUSH", signal, "1"}).add({"PEXPIRE", signal, expire});
 }
 
@@ -98,7 +99,7 @@ enum class ScriptResult {
 /// a Failure, which names `script`, if the reply is not an integer.
 [[nodiscard]] inline ScriptResult script_result_of(const Reply& reply,
                                                    const char* script = "the extend script") {
-  expect(reply, reply.kind == Reply::Kind::integer, script);
+  expect_reply(reply, reply.kind == Reply::Kind::integer, script);
   return enum_of(reply, ScriptResult::gone).value_or(ScriptResult::other_holder);
 }
 
@@ -202,7 +203,7 @@ template <class Link>
 /// Returns the id of the holder, or nothing if the lock is free.
 template <class Link>
 [[nodiscard]] std::optional<std::string> owner(Link& link, const std::string& key) {
-  return string_of(ask(link, Commands{}.add({"GET", key})), "GET");
+  return string_of(send_command(link, Commands{}.add({"GET", key})), "GET");
 }
 
 /// Where Redis stores the reply of a guarded script. If the script is resent, the stored reply is
@@ -258,7 +259,7 @@ template <class Link>
   link.check_alive();
   Reply reply;
   try {
-    reply = ask(link, guarded);
+    reply = send_command(link, guarded);
   } catch (const Failure& failure) {
     if (is_kept) throw;
     throw Failure{failure.code(), std::string(failure.what()) + "; the script may have run"};

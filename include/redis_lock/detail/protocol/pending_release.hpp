@@ -38,7 +38,8 @@ struct ReleaseTarget {
 
 /// A release that Redis has not confirmed yet: an entry in the Client's ReleaseOutbox.
 ///
-/// It knows its commands, and what each reply means. ReleaseOutbox decides when and where it is sent.
+/// It knows its commands, and what each reply means. ReleaseOutbox decides when and where it is
+/// sent.
 ///
 /// An entry made by wake_only() releases nothing, and only wakes a waiter. No entry can free
 /// another holder's lock, because every release names its id.
@@ -90,14 +91,14 @@ class PendingRelease : Pinned {
   /// may have run. The result is valid until the next script_call().
   [[nodiscard]] ScriptCall script_call() {
     is_repeated_ = std::exchange(may_have_run_, true);
-    kept_for_.clear();
+    min_hold_left_.clear();
     if (target_->kept_until != Time::min()) {
       const auto left = time_until(target_->kept_until, Time::clock::now());
-      if (left > left.zero()) kept_for_ = std::to_string(left.count());
+      if (left > left.zero()) min_hold_left_ = std::to_string(left.count());
     }
     if (target_->signal_expire.empty())
-      return {&release_quietly_script, {target_->keys->lock}, {target_->id, kept_for_}};
-    return release_call(*target_->keys, target_->id, target_->signal_expire, kept_for_);
+      return {&release_quietly_script, {target_->keys->lock}, {target_->id, min_hold_left_}};
+    return release_call(*target_->keys, target_->id, target_->signal_expire, min_hold_left_);
   }
 
   // During a slot migration, the lock's keys can be on two servers, and Redis refuses a script that
@@ -114,31 +115,31 @@ class PendingRelease : Pinned {
     if (form_ == Form::wake) return add(probe_call(*keys, ProbeMode::wake_first, signal_expire));
     const bool has_split_keys = form_ == Form::split_keys;
     if (has_split_keys && !keys->is_set()) {
-      add({&release_quietly_script, {keys->lock}, {id, kept_for_}});
-    } else if (has_split_keys && kept_for_.empty()) {
+      add({&release_quietly_script, {keys->lock}, {id, min_hold_left_}});
+    } else if (has_split_keys && min_hold_left_.empty()) {
       commands.add({"ZREM", keys->lock, id});
     } else if (has_split_keys) {
-      add(extend_call(*keys, id, kept_for_));
+      add(extend_call(*keys, id, min_hold_left_));
     }
     const bool is_for_writer = has_split_keys && keys->kind == Keys::Kind::reading;
     add_signal(commands, is_for_writer ? keys->drained : keys->signal, signal_expire,
-               has_one_signal());
+               keeps_one_signal());
   }
   /// Returns the number of replies to the commands from add_to(). Only the first reply matters.
   [[nodiscard]] std::size_t reply_count() const noexcept {
     if (form_ == Form::atomic_script || form_ == Form::wake) return 1;
-    return (form_ == Form::split_keys ? 1U : 0U) + (has_one_signal() ? 3U : 2U);
+    return (form_ == Form::split_keys ? 1U : 0U) + (keeps_one_signal() ? 3U : 2U);
   }
   /// Handles the first reply to the commands from add_to(). Returns true if `reply` is now the
   /// result of the release, in the numbers of release_script. Returns false if the release has
   /// switched to a fallback form: call add_to() again, and send the new commands.
-  [[nodiscard]] bool completes(Reply& reply) {
+  [[nodiscard]] bool accept_as_result(Reply& reply) {
     switch (form_) {
       case Form::atomic_script:
-        if (is_split(reply)) form_ = Form::split_keys;
+        if (shows_split_keys(reply)) form_ = Form::split_keys;
         return form_ == Form::atomic_script;
       case Form::split_keys:
-        if (target_->keys->is_set() && kept_for_.empty()) {
+        if (target_->keys->is_set() && min_hold_left_.empty()) {
           // ZREM replies with the number of ids that it has removed.
           const auto result = reply.integer == 1 ? ScriptResult::ok : ScriptResult::gone;
           reply.integer = static_cast<long long>(result);
@@ -164,14 +165,14 @@ class PendingRelease : Pinned {
       add_to(commands);
       auto replies = link.exchange(commands);
       auto reply = std::move(replies.front());
-      link.reuse(std::move(replies));
-      if (completes(reply)) return reply;
+      link.recycle_reply_buffer(std::move(replies));
+      if (accept_as_result(reply)) return reply;
     }
   }
 
-  /// Sends the release over `link`, and returns its result. Throws Failure; the caller may then call
-  /// this function again, with another connection. If an earlier call may have released the lock,
-  /// the result is `ok` whatever Redis replies.
+  /// Sends the release over `link`, and returns its result. Throws Failure; the caller may then
+  /// call this function again, with another connection. If an earlier call may have released the
+  /// lock, the result is `ok` whatever Redis replies.
   template <class Link>
   [[nodiscard]] ScriptResult run(Link& link, Commands& commands) {
     const bool in_doubt = std::exchange(has_unanswered_run_, true);
@@ -184,8 +185,8 @@ class PendingRelease : Pinned {
     }
   }
 
-  /// Handles the result of the release, and returns what to do next. Calls on_result() or failed()
-  /// if the release is finished.
+  /// Handles the result of the release, and returns what to do next. Calls on_result() or
+  /// on_failure() if the release is finished.
   ///
   /// `is_repeated` is true if the release was sent on another connection than the first time. If
   /// the id then holds nothing, either the first release has run, or the attempt is delayed and may
@@ -198,10 +199,10 @@ class PendingRelease : Pinned {
         return Outcome::refused;
       const auto result = script_result_of(reply, "the release script");
       const bool is_doubtful = is_repeated && result != ScriptResult::ok;
-      if (is_doubtful && !std::exchange(was_absent_, true)) return Outcome::again;
+      if (is_doubtful && !std::exchange(found_id_absent_, true)) return Outcome::again;
       on_result(is_repeated ? ScriptResult::ok : result);
     } catch (const Failure& failure) {
-      failed(failure);
+      on_failure(failure);
       if (is_write_suspension(failure.what())) return Outcome::refused;
     } catch (const std::exception&) {  // no memory for the text
     }
@@ -211,7 +212,7 @@ class PendingRelease : Pinned {
   /// Called if the release got a final error, or if the server has not replied within the retry
   /// time of an operation. In the second case, and after an error for which is_write_suspension()
   /// is true, the release is still resent. The base version does nothing.
-  virtual void failed(const Failure&) noexcept {}
+  virtual void on_failure(const Failure&) noexcept {}
 
   /// The time from which a transient failure is reported. `never` if no report is wanted, or if one
   /// was already made.
@@ -219,7 +220,7 @@ class PendingRelease : Pinned {
   /// The time at which the release is resent, while it waits in a ReleaseQueue.
   Time next_attempt = Time::min();
   /// The back-off between further attempts.
-  Backoff pauses{milliseconds{100}, milliseconds{1000}};
+  Backoff backoff{milliseconds{100}, milliseconds{1000}};
   /// The next entry of the ReleaseList that holds this release, or null.
   std::unique_ptr<PendingRelease> next;
 
@@ -239,12 +240,12 @@ class PendingRelease : Pinned {
   /// Returns false if the lock to be released is a permit of a Semaphore, and true otherwise. The
   /// signal list of a Semaphore keeps one signal for each released permit. The signal list of any
   /// other lock keeps at most one signal. Does no I/O.
-  [[nodiscard]] bool has_one_signal() const noexcept {
+  [[nodiscard]] bool keeps_one_signal() const noexcept {
     return target_->keys->kind != Keys::Kind::permit;
   }
 
   /// Returns whether the reply shows that a slot migration has split the keys between two servers.
-  [[nodiscard]] static bool is_split(const Reply& reply) {
+  [[nodiscard]] static bool shows_split_keys(const Reply& reply) {
     return (reply.is_error("TRYAGAIN") && !contains_text(reply, "MOVED")) ||
            is_about_a_moved_key(reply);
   }
@@ -255,11 +256,11 @@ class PendingRelease : Pinned {
   bool may_have_run_, is_repeated_ = false;
   /// The remaining min_hold in milliseconds, as of the latest script_call(). Empty if there is
   /// none.
-  std::string kept_for_;
+  std::string min_hold_left_;
   /// True once a call of run() has ended without a reply.
   bool has_unanswered_run_ = false;
   /// True once a resent release has found that the id holds nothing.
-  bool was_absent_ = false;
+  bool found_id_absent_ = false;
   /// The form that is sent next, or that was sent last.
   Form form_ = Form::atomic_script;
 };
@@ -287,27 +288,27 @@ class ReleaseList {
   [[nodiscard]] PendingRelease* first() const noexcept { return first_.get(); }
   /// Appends `release`, which must not be null, and whose `next` must be null.
   void add(ReleasePtr release) noexcept {
-    *end_ = std::move(release);
-    end_ = &(*end_)->next;
+    *tail_ = std::move(release);
+    tail_ = &(*tail_)->next;
   }
   /// Moves all releases of `others` to the end of this list, in order. Leaves `others` empty.
   void add(ReleaseList&& others) noexcept {
     if (!others.first_) return;
-    *end_ = std::move(others.first_);
-    end_ = std::exchange(others.end_, &others.first_);
+    *tail_ = std::move(others.first_);
+    tail_ = std::exchange(others.tail_, &others.first_);
   }
   /// Removes and returns the first release. Returns null if the list is empty.
   ReleasePtr take() noexcept {
     auto taken = std::move(first_);
     if (taken) first_ = std::move(taken->next);
-    if (!first_) end_ = &first_;
+    if (!first_) tail_ = &first_;
     return taken;
   }
 
  private:
   ReleasePtr first_;
   /// The null pointer at the end of the list, where add() stores the next release.
-  ReleasePtr* end_ = &first_;
+  ReleasePtr* tail_ = &first_;
 };
 
 /// The releases of a Client that got no reply on their first connection, and wait to be resent on
@@ -342,8 +343,9 @@ class ReleaseQueue {
   }
 
   /// Removes and returns up to `most` releases that are due and that `fits(const PendingRelease&)`
-  /// accepts. Also destroys the releases whose needed_until() is more than longest_freeze ago. They
-  /// are kept for that long because a frozen server may still run the attempt when it resumes.
+  /// accepts. Also destroys the releases whose needed_until() is more than longest_server_freeze
+  /// ago. They are kept for that long because a frozen server may still run the attempt when it
+  /// resumes.
   template <class Fits>
   [[nodiscard]] ReleaseList take_due(Time now, std::size_t most, const Fits& fits) {
     // `over` is declared before the guard, because destroying a release may run callbacks, which
@@ -352,7 +354,7 @@ class ReleaseQueue {
     const std::lock_guard guard{mutex_};
     ReleaseList all{std::move(waiting_)};
     while (auto release = all.take()) {
-      const bool is_over = release->needed_until() < now - longest_freeze;
+      const bool is_over = release->needed_until() < now - longest_server_freeze;
       const bool takes = !is_over && most > 0 && release->next_attempt <= now && fits(*release);
       if (takes) --most;
       auto& others = is_over ? over : waiting_;
@@ -382,7 +384,7 @@ class ReleaseQueue {
 
   /// Makes all releases due immediately. Those that still have a failure report pending will report
   /// their next failure. Returns whether is_reported() is true for any release in the queue.
-  [[nodiscard]] bool hurry() noexcept {
+  [[nodiscard]] bool make_all_due() noexcept {
     bool is_awaited = false;
     const std::lock_guard guard{mutex_};
     for (auto* each = waiting_.first(); each; each = each->next.get()) {
@@ -396,7 +398,7 @@ class ReleaseQueue {
  private:
   /// How long a release is kept after its lease should have expired. A frozen server reads the
   /// attempt only when it resumes, so the lease may begin that much later.
-  static constexpr std::chrono::minutes longest_freeze{10};
+  static constexpr std::chrono::minutes longest_server_freeze{10};
 
   const std::function<void()> on_added_;
   std::mutex mutex_;  // guards waiting_

@@ -74,13 +74,13 @@ struct ProbeResult {
 
   State state = State::held;
   /// The remaining time of the lease that blocks the waiters. Negative if it has no expiry.
-  milliseconds left{};
+  milliseconds lease_left{};
   /// The id that has that lease.
   std::string_view holder{};
   /// True if the script found a signal that no client had taken. Then no client was blocked.
   bool queue_was_empty = false;
   /// The ids that hold the lock; of a set, the 100 whose leases end first. Null stands for none.
-  const Replies* ids = nullptr;
+  const Replies* holder_ids = nullptr;
 
   /// Reads a reply. Returns nothing if it is an error, or not a reply of probe_script.
   [[nodiscard]] static std::optional<ProbeResult> parse(const Reply& reply) {
@@ -92,16 +92,18 @@ struct ProbeResult {
                        &parts[4].elements};
   }
 
-  /// Returns whether `id` is among `ids`. So it may return false for a holder in a set that has
-  /// more than 100 ids.
+  /// Returns whether `id` is among `holder_ids`. So it may return false for a holder in a set that
+  /// has more than 100 ids.
   [[nodiscard]] bool is_held_by(std::string_view id) const {
     const auto has_id = [id](const Reply& each) { return each.text == id; };
-    return ids && std::any_of(ids->begin(), ids->end(), has_id);
+    return holder_ids && std::any_of(holder_ids->begin(), holder_ids->end(), has_id);
   }
 
   /// Returns whether `holder` is one of several ids that hold permits of a Semaphore. Returns false
-  /// for a writer that waits for readers, because `ids` then lists only the readers.
-  [[nodiscard]] bool has_several_holders() const { return is_held_by(holder) && ids->size() > 1; }
+  /// for a writer that waits for readers, because `holder_ids` then lists only the readers.
+  [[nodiscard]] bool has_several_holders() const {
+    return is_held_by(holder) && holder_ids->size() > 1;
+  }
 };
 
 }  // namespace redis_lock::detail

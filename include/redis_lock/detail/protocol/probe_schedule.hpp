@@ -10,6 +10,7 @@
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
+#include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
 
@@ -35,53 +36,55 @@ class ProbeSchedule {
  public:
   /// The delay of the probe that follows a wake-up or a failed probe. A routine probe may also be
   /// sent this much early, so that it shares a write with the probes of other locks.
-  static constexpr milliseconds slack{300};
+  static constexpr milliseconds follow_up_delay{300};
   /// How long after the end of a lease the probe comes, so that Redis has expired the lease.
-  static constexpr milliseconds margin{1};
+  static constexpr milliseconds expiry_margin{1};
   /// How long to leave a lock at the end of a min_hold to the Client that released it. That Client
   /// wakes the first waiter.
-  static constexpr milliseconds min_hold_courtesy{10};
+  static constexpr milliseconds min_hold_wake_delay{10};
   /// The range of the random delay of a wake-up. If two Clients wake a waiter at the same moment,
   /// the second waiter finds the lock taken and loses its position.
-  static constexpr milliseconds wake_spread{20};
+  static constexpr milliseconds wake_jitter{20};
   /// The shortest time for which a paused waiter stalls the queue. A writer that waits for readers
   /// closes the writer gate for this long, instead of a claim. write_lock_script has the same
   /// number.
-  static constexpr milliseconds shortest_stall{3000};
+  static constexpr milliseconds shortest_queue_stall{3000};
 
   /// Creates a schedule whose first routine probe is due one probe interval after `now`.
-  explicit ProbeSchedule(Time now) : routine_at_(now + timing::probe_interval) {}
+  explicit ProbeSchedule(Time now) : routine_probe_at_(now + timing::probe_interval) {}
 
   /// Returns the time of the next probe.
   [[nodiscard]] Time due() const noexcept {
-    return ends_min_hold_ ? Time::min() : std::min({routine_at_, free_at_, purge_at_});
+    return min_hold_has_ended_ ? Time::min()
+                               : std::min({routine_probe_at_, may_be_free_at_, purge_at_});
   }
   /// Returns whether to probe the lock in a batch that is sent now.
   [[nodiscard]] bool is_due(Time now) const noexcept {
-    return due() <= now || routine_at_ <= now + slack;
+    return due() <= now || routine_probe_at_ <= now + follow_up_delay;
   }
   /// Returns whether the next probe is needed even if this Client has no waiter.
-  [[nodiscard]] bool must_wake() const noexcept { return ends_min_hold_; }
+  [[nodiscard]] bool owes_wake_up() const noexcept { return min_hold_has_ended_; }
   /// Returns the id whose lease a purge is planned for.
-  [[nodiscard]] const std::string& suspect() const noexcept { return suspect_; }
+  [[nodiscard]] const std::string& purge_target() const noexcept { return purge_target_; }
 
   /// Records a new waiter, which has seen that the holder's lease has `left`. Never postpones a
   /// probe, because other waiters rely on it. `uses_min_hold` is true if the waiter has that
   /// option, which the holder then presumably has too.
   void add_waiter(Time now, milliseconds left, bool uses_min_hold) noexcept {
     uses_min_hold_ = uses_min_hold;
-    if (left != without_end) free_at_ = std::min(free_at_, after(now, left + margin));
+    if (left != no_expiry)
+      may_be_free_at_ = std::min(may_be_free_at_, after(now, left + expiry_margin));
   }
   /// Makes a wake-up due immediately, because a min_hold of this Client has ended.
-  void end_min_hold() noexcept { ends_min_hold_ = true; }
+  void end_min_hold() noexcept { min_hold_has_ended_ = true; }
 
   /// Starts a probe, and returns its mode. `requeued_at` is the time at which this Client's first
   /// waiter queued again, or Time::min() if that waiter is still in its first BLPOP.
-  [[nodiscard]] ProbeMode start(Time now, Time requeued_at) noexcept {
+  [[nodiscard]] ProbeMode start_probe(Time now, Time requeued_at) noexcept {
     const bool purges = purge_at_ <= now;
     if (purges) purge_at_ = never;
     has_purged_ = has_purged_ || purges;
-    if (std::exchange(ends_min_hold_, false) || was_free_) return ProbeMode::wake_first;
+    if (std::exchange(min_hold_has_ended_, false) || was_free_) return ProbeMode::wake_first;
     // If our first waiter queued again within the purge window, another Client has purged already.
     return purges && requeued_at < lease_end_ - timing::purge_window ? ProbeMode::purge
                                                                      : ProbeMode::inspect;
@@ -90,8 +93,8 @@ class ProbeSchedule {
   /// Plans the next probe from the result of one that was sent at `sent`. `random` is any number
   /// that differs between Clients.
   void on_result(const ProbeResult& result, Time sent, Time now, std::uint64_t random) {
-    routine_at_ = now + timing::probe_interval;
-    free_at_ = purge_at_ = never;
+    routine_probe_at_ = now + timing::probe_interval;
+    may_be_free_at_ = purge_at_ = never;
     const bool is_free = result.state == ProbeResult::State::free;
     const bool wakes_more =
         result.state == ProbeResult::State::partly_signalled && !result.queue_was_empty;
@@ -99,27 +102,27 @@ class ProbeSchedule {
     if (shows_expiry(result, now)) record_expiry(now);
     lease_end_ = never;
     if (wakes_more) {
-      free_at_ = now;
+      may_be_free_at_ = now;
     } else if (is_free) {
-      free_at_ =
-          now + (uses_min_hold_ ? min_hold_courtesy : margin) + fraction_of(wake_spread, random);
+      may_be_free_at_ = now + (uses_min_hold_ ? min_hold_wake_delay : expiry_margin) +
+                        random_fraction_of(wake_jitter, random);
     } else if (result.state != ProbeResult::State::held) {
-      free_at_ = now + slack;
-    } else if (result.left >= milliseconds::zero()) {
+      may_be_free_at_ = now + follow_up_delay;
+    } else if (result.lease_left >= milliseconds::zero()) {
       const bool is_released = is_placeholder(result.holder);
-      free_at_ = after(
-          now, result.left + margin + (is_released ? min_hold_courtesy : milliseconds::zero()));
+      may_be_free_at_ = after(now, result.lease_left + expiry_margin +
+                                       (is_released ? min_hold_wake_delay : milliseconds::zero()));
       // Counting from `sent` allows for the time that a probe takes to reach the server: a probe
       // that is sent at lease_end_ arrives as the lease ends.
-      lease_end_ = after(sent, result.left);
-      if (!is_released && result.left <= timing::claim) plan_purge(result, now, random);
+      lease_end_ = after(sent, result.lease_left);
+      if (!is_released && result.lease_left <= timing::claim) plan_purge(result, now, random);
     }
   }
 
   /// Plans the next probe after one that has failed.
   void on_failure(Time now) noexcept {
-    routine_at_ = now + slack;
-    free_at_ = never;
+    routine_probe_at_ = now + follow_up_delay;
+    may_be_free_at_ = never;
   }
 
  private:
@@ -128,8 +131,8 @@ class ProbeSchedule {
   /// alarm is harmless, because the script only purges a lease that is really about to expire.
   [[nodiscard]] bool shows_expiry(const ProbeResult& result, Time now) const noexcept {
     if (result.state != ProbeResult::State::held) return true;
-    return lease_end_ <= now && result.left <= timing::claim &&
-           result.left > timing::claim - timing::purge_window;
+    return lease_end_ <= now && result.lease_left <= timing::claim &&
+           result.lease_left > timing::claim - timing::purge_window;
   }
 
   /// Records that a lease has expired, unless an expiry was recorded within the last two claims.
@@ -149,28 +152,30 @@ class ProbeSchedule {
   /// That rule does not apply while a Semaphore has several holders. A probe reports only the lease
   /// that ends first, so the short lease of a live holder can hide a claim until its last moments.
   void plan_purge(const ProbeResult& result, Time now, std::uint64_t random) {
-    const bool is_found_late = result.holder != suspect_ && result.left <= timing::purge_window;
+    const bool is_found_late =
+        result.holder != purge_target_ && result.lease_left <= timing::purge_window;
     if (is_found_late && !result.has_several_holders()) return;
-    const bool follows_expiry = lease_end_ > expired_at_ + shortest_stall - timing::purge_window &&
-                                lease_end_ < expired_at_ + 2 * timing::claim + timing::purge_window;
+    const bool follows_expiry =
+        lease_end_ > expired_at_ + shortest_queue_stall - timing::purge_window &&
+        lease_end_ < expired_at_ + 2 * timing::claim + timing::purge_window;
     const auto window_opens = lease_end_ - timing::purge_window;
-    has_purged_ = has_purged_ && result.holder == suspect_ && now >= window_opens;
+    has_purged_ = has_purged_ && result.holder == purge_target_ && now >= window_opens;
     if (!follows_expiry || has_purged_) return;
-    suspect_ = result.holder;
-    purge_at_ =
-        window_opens + timing::purge_window / 6 + fraction_of(timing::purge_window / 2, random);
+    purge_target_ = result.holder;
+    purge_at_ = window_opens + timing::purge_window / 6 +
+                random_fraction_of(timing::purge_window / 2, random);
   }
 
   /// Returns a random time between zero and `whole`.
-  [[nodiscard]] static std::chrono::microseconds fraction_of(std::chrono::microseconds whole,
-                                                             std::uint64_t random) noexcept {
+  [[nodiscard]] static std::chrono::microseconds random_fraction_of(std::chrono::microseconds whole,
+                                                                    std::uint64_t random) noexcept {
     return whole * static_cast<int>(random % 1024) / 1024;
   }
 
   /// The time at which the next routine probe is due.
-  Time routine_at_;
+  Time routine_probe_at_;
   /// The time at which the lock may be free although no waiter was woken, or `never`.
-  Time free_at_ = never;
+  Time may_be_free_at_ = never;
   /// The time of the planned purge, or `never` if none is planned.
   Time purge_at_ = never;
   /// The end of the lease that the latest probe found, or `never` if it found none that expires.
@@ -178,8 +183,8 @@ class ProbeSchedule {
   /// The time at which a lease was seen to end without a release, or Time::min() if none was.
   Time expired_at_ = Time::min();
   /// The id whose lease the latest purge was planned for.
-  std::string suspect_;
-  /// True once the purge for the lease of suspect_ has become due.
+  std::string purge_target_;
+  /// True once the purge for the lease of purge_target_ has become due.
   bool has_purged_ = false;
   /// True if the latest probe found the lock or some permits free, and woke no waiter for them.
   bool was_free_ = false;
@@ -187,7 +192,7 @@ class ProbeSchedule {
   bool uses_min_hold_ = false;
   /// True if a min_hold of this Client has ended, and the probe that wakes a waiter is not sent
   /// yet.
-  bool ends_min_hold_ = false;
+  bool min_hold_has_ended_ = false;
 };
 
 }  // namespace redis_lock::detail

@@ -21,7 +21,6 @@
 
 namespace redis_lock::detail {
 
-/// Returns whether `servers` contains `server`.
 [[nodiscard]] inline bool is_among(const Address& server, const std::vector<Address>& servers) {
   return std::find(servers.begin(), servers.end(), server) != servers.end();
 }
@@ -139,15 +138,15 @@ class SlotMap {
   /// Parses the reply of the server `asked` to CLUSTER SLOTS. Omits nodes without a port. Throws
   /// Failure if the reply is an error or malformed.
   SlotMap(const Reply& slots, const Address& asked) : owners_(slot_count, no_owner) {
-    expect(slots, slots.kind == Reply::Kind::array, "CLUSTER SLOTS");
+    expect_reply(slots, slots.kind == Reply::Kind::array, "CLUSTER SLOTS");
     for (const auto& range : slots.elements) {
       const bool is_range =
           range.elements.size() >= 3 && is_slot(range.elements[0]) && is_slot(range.elements[1]);
-      expect(range, is_range, "CLUSTER SLOTS");
+      expect_reply(range, is_range, "CLUSTER SLOTS");
       for (std::size_t i = 2; i < range.elements.size(); ++i) {
         const auto& node = range.elements[i].elements;
         const auto address = node_address(node, asked);
-        const auto server = address == Address{} ? no_owner : index_of(address);
+        const auto server = address == Address{} ? no_owner : find_or_add(address);
         if (server != no_owner && node.size() > 2) servers_[server].id = node[2].text;
         const auto first = owners_.begin() + static_cast<Slot>(range.elements[0].integer);
         const auto last = owners_.begin() + static_cast<Slot>(range.elements[1].integer);
@@ -163,7 +162,7 @@ class SlotMap {
     return server == no_owner ? Address{} : servers_[server].address;
   }
   /// Returns how many slots have a known master. Returns 1 for the map of a single server.
-  [[nodiscard]] std::size_t size() const {
+  [[nodiscard]] std::size_t owned_slot_count() const {
     const auto unknown = std::count(owners_.begin(), owners_.end(), no_owner);
     return owners_.size() - static_cast<std::size_t>(unknown);
   }
@@ -174,7 +173,7 @@ class SlotMap {
     return found == servers_.end() ? std::string{} : found->id;
   }
   /// Returns whether any node is in both maps. If none is, the maps describe different clusters.
-  [[nodiscard]] bool has_any_of(const SlotMap& other) const {
+  [[nodiscard]] bool shares_node_with(const SlotMap& other) const {
     return std::any_of(servers_.begin(), servers_.end(), [&](const Server& mine) {
       return std::any_of(other.servers_.begin(), other.servers_.end(), [&](const Server& one) {
         return mine.id.empty() ? mine.address == one.address : mine.id == one.id;
@@ -184,7 +183,7 @@ class SlotMap {
 
   /// Returns whether every node address in `other` is also in this map. Ignores which slots they
   /// own.
-  [[nodiscard]] bool has_all_of(const SlotMap& other) const {
+  [[nodiscard]] bool has_all_nodes_of(const SlotMap& other) const {
     return std::all_of(other.servers_.begin(), other.servers_.end(),
                        [&](const Server& one) { return find(one.address) != servers_.end(); });
   }
@@ -192,7 +191,7 @@ class SlotMap {
   /// Returns the server that a redirect from `asked` points to. If the redirect has no host, and
   /// exactly one other known node has its port, returns that node. Returns Address{} if the target
   /// is unknown, or if it would be `asked` itself, which has just refused the key.
-  [[nodiscard]] Address target(const Redirection& to, const Address& asked) const {
+  [[nodiscard]] Address redirect_target(const Redirection& to, const Address& asked) const {
     const auto fits = [&](const Server& known) {
       return known.address.port == to.server.port && known.address != asked;
     };
@@ -203,8 +202,8 @@ class SlotMap {
 
   /// Records that `to` now owns the slot. If `to` is Address{}, the owner becomes unknown. Does
   /// nothing unless the map came from CLUSTER SLOTS.
-  void move(Slot slot, const Address& to) {
-    if (owners_.size() == slot_count) owners_[slot] = to == Address{} ? no_owner : index_of(to);
+  void set_owner(Slot slot, const Address& to) {
+    if (owners_.size() == slot_count) owners_[slot] = to == Address{} ? no_owner : find_or_add(to);
   }
 
   /// Two maps are equal if each slot has the same master address in both.
@@ -226,7 +225,7 @@ class SlotMap {
   }
 
   /// Returns one slot of each master, by which a command can be routed to that master.
-  [[nodiscard]] std::vector<Slot> one_slot_of_each() const {
+  [[nodiscard]] std::vector<Slot> one_slot_per_master() const {
     std::vector<Slot> slots;
     for (std::size_t server = 0; server < servers_.size(); ++server) {
       const auto first = std::find(owners_.begin(), owners_.end(), server);
@@ -244,7 +243,6 @@ class SlotMap {
   /// The entry of owners_ for a slot whose master is unknown.
   static constexpr Index no_owner = std::numeric_limits<Index>::max();
 
-  /// Returns whether the reply is an integer that is a valid slot number.
   [[nodiscard]] static bool is_slot(const Reply& reply) {
     return reply.kind == Reply::Kind::integer && reply.integer >= 0 &&
            reply.integer < static_cast<long long>(slot_count);
@@ -256,7 +254,7 @@ class SlotMap {
                         [&](const Server& one) { return one.address == server; });
   }
   /// Returns the index of `server` in servers_, and adds the server if it is new.
-  [[nodiscard]] Index index_of(const Address& server) {
+  [[nodiscard]] Index find_or_add(const Address& server) {
     const auto found = find(server);
     if (found != servers_.end()) return static_cast<Index>(found - servers_.begin());
     if (servers_.size() == no_owner) throw Failure{errc::protocol_error, "too many servers"};

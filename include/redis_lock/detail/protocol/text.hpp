@@ -84,7 +84,7 @@ inline constexpr const char* duration_forms =
 /// If `text` begins with an invisible UTF-8 character, returns that character's size in bytes.
 /// Otherwise returns 0. A plain space does not count as invisible. Neither do the zero-width
 /// joiners, which some languages use within words.
-[[nodiscard]] inline std::size_t size_of_invisible(std::string_view text) {
+[[nodiscard]] inline std::size_t invisible_prefix_size(std::string_view text) {
   using Range = std::pair<std::string_view, std::string_view>;
   for (const auto& [first, last] :
        {Range{{"\0", 1}, "\x1f"}, Range{"\x7f", "\x7f"}, Range{"\xc2\x80", "\xc2\xa0"},
@@ -99,9 +99,9 @@ inline constexpr const char* duration_forms =
 
 /// Returns a URI without what may surround it in a file or a message: spaces, line ends, other
 /// invisible characters and pairs of quotation marks.
-[[nodiscard]] inline std::string_view unwrapped(std::string_view text) {
+[[nodiscard]] inline std::string_view without_blanks_and_quotes(std::string_view text) {
   const auto blank = [](std::string_view rest) {
-    return !rest.empty() && rest.front() == ' ' ? 1 : size_of_invisible(rest);
+    return !rest.empty() && rest.front() == ' ' ? 1 : invisible_prefix_size(rest);
   };
   for (;;) {
     const auto before = text.size();

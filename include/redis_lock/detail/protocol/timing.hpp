@@ -8,9 +8,6 @@
 
 namespace redis_lock::detail {
 
-/// The duration of a lease that never expires.
-inline constexpr milliseconds without_end = milliseconds::max();
-
 namespace timing {
 /// The longest time between two probes of a lock that has waiters. Also the longest BLPOP of a
 /// wait that is not monitored.

@@ -32,7 +32,7 @@ class UriParser {
  public:
   /// Stores a view of `uri`, from which it strips any surrounding spaces and quotation marks.
   /// Parses nothing yet. The text must outlive the parser.
-  explicit UriParser(std::string_view uri) : uri_(unwrapped(uri)) {}
+  explicit UriParser(std::string_view uri) : uri_(without_blanks_and_quotes(uri)) {}
 
   /// Returns the endpoint. Throws MalformedUri if the URI is invalid. Call it only once.
   [[nodiscard]] Endpoint parse() {
@@ -58,8 +58,8 @@ class UriParser {
     auto authority = rest;
     if (const auto at = authority.rfind('@'); at != std::string_view::npos) {
       auto user = authority.substr(0, at);
-      endpoint_.password = decode(split_off(user, ':'), "password");
-      endpoint_.username = decode(user, "user name");
+      endpoint_.password = percent_decode(split_off(user, ':'), "password");
+      endpoint_.username = percent_decode(user, "user name");
       authority.remove_prefix(at + 1);
     }
     for (const auto part : {authority, path, query}) {
@@ -70,23 +70,23 @@ class UriParser {
     if (over_unix_socket) {
       if (!authority.empty()) fail("a Unix socket has no host: write unix:///path");
       if (path.empty()) fail("the path of the Unix socket is missing");
-      endpoint_.unix_socket = '/' + decode(path, "path");
+      endpoint_.unix_socket = '/' + percent_decode(path, "path");
     } else if (kind == "sentinel") {
       auto& sentinel = endpoint_.sentinel.emplace();
-      sentinel.addresses = addresses(authority, 26379);
+      sentinel.addresses = parse_addresses(authority, 26379);
       auto name = path;
       path = split_off(name, '/');
       if (name.empty()) fail("the name of the master is missing");
-      sentinel.master_name = decode(name, "name of the master");
+      sentinel.master_name = percent_decode(name, "name of the master");
     } else if (kind == "cluster") {
-      endpoint_.cluster = addresses(authority, endpoint_.port);
+      endpoint_.cluster = parse_addresses(authority, endpoint_.port);
     } else {
-      auto server = address(authority, endpoint_.port);
+      auto server = parse_address(authority, endpoint_.port);
       endpoint_.host = std::move(server.host);
       endpoint_.port = server.port;
     }
     const bool path_has_database = !over_unix_socket && !path.empty();
-    if (path_has_database) endpoint_.database = number<int>(path, "database");
+    if (path_has_database) endpoint_.database = parse_number<int>(path, "database");
     const int database_of_path = endpoint_.database;
     read_parameters(query);
     // Other clients disagree on which of the two wins. Programs that chose different databases
@@ -106,7 +106,7 @@ class UriParser {
   /// copied along with a URI, and would silently become part of a name.
   void refuse_invisible(std::string_view text) const {
     for (; !text.empty(); text.remove_prefix(1)) {
-      const auto size = size_of_invisible(text);
+      const auto size = invisible_prefix_size(text);
       if (size == 0) continue;
       std::string escaped;
       for (const char byte : text.substr(0, size)) {
@@ -157,7 +157,7 @@ class UriParser {
 
   /// Returns `text` with its percent escapes decoded. `what` names the part in an error message.
   /// Throws MalformedUri if an escape is invalid.
-  [[nodiscard]] std::string decode(std::string_view text, const std::string& what) const {
+  [[nodiscard]] std::string percent_decode(std::string_view text, const std::string& what) const {
     std::string decoded;
     for (std::size_t i = 0; i < text.size(); ++i) {
       if (text[i] != '%') {
@@ -180,7 +180,7 @@ class UriParser {
   /// Parses all of `text` as a non-negative number. `what` names the part in an error message.
   /// Throws MalformedUri if `text` is not such a number, or does not fit into Number.
   template <class Number>
-  [[nodiscard]] Number number(std::string_view text, const std::string& what) const {
+  [[nodiscard]] Number parse_number(std::string_view text, const std::string& what) const {
     Number value{};
     const auto end = text.data() + text.size();
     const auto [stop, error] = std::from_chars(text.data(), end, value);
@@ -193,7 +193,7 @@ class UriParser {
 
   /// Parses "host", "host:port" or "[IPv6]:port". Without a port, the result has `default_port`.
   /// Throws MalformedUri if the address is invalid.
-  [[nodiscard]] Address address(std::string_view text, std::uint16_t default_port) const {
+  [[nodiscard]] Address parse_address(std::string_view text, std::uint16_t default_port) const {
     std::string_view host;
     if (begins_with(text, "[")) {
       const auto bracket = text.find(']');
@@ -206,23 +206,23 @@ class UriParser {
       text.remove_prefix(host.size());
     }
     if (host.empty()) fail("the host is missing");
-    Address address{decode(host, "host"), default_port};
+    Address address{percent_decode(host, "host"), default_port};
     if (text.empty()) return address;
-    address.port = number<std::uint16_t>(text.substr(1), "port");
+    address.port = parse_number<std::uint16_t>(text.substr(1), "port");
     if (address.port == 0) fail("port must not be 0");
     return address;
   }
 
   /// Parses a comma-separated list of addresses.
-  [[nodiscard]] std::vector<Address> addresses(std::string_view list,
-                                               std::uint16_t default_port) const {
+  [[nodiscard]] std::vector<Address> parse_addresses(std::string_view list,
+                                                     std::uint16_t default_port) const {
     std::vector<Address> all;
-    for (const auto each : parts_of(list, ',')) all.push_back(address(each, default_port));
+    for (const auto each : parts_of(list, ',')) all.push_back(parse_address(each, default_port));
     return all;
   }
 
   /// A query parameter of the URI. `text` or `time` points to the field that receives its value. If
-  /// both are null, read() handles the parameter by its name.
+  /// both are null, read_parameter() handles the parameter by its name.
   struct Parameter {
     std::string_view name;
     std::string* text = nullptr;
@@ -268,19 +268,19 @@ class UriParser {
         std::string names;
         for (const auto& each : known) names.append(names.empty() ? "" : ", ").append(each.name);
         fail("unknown parameter: number " + std::to_string(position) + " behind the '?'" +
-             quoted(name, value.data() != nullptr) + "; known are " + names);
+             quote_name_if_safe(name, value.data() != nullptr) + "; known are " + names);
       }
-      read(*found, value);
+      read_parameter(*found, value);
       if (std::exchange(found->is_given, true)) fail("parameter given twice: " + std::string(name));
     }
   }
 
   /// Parses `value`, and stores it in the field of endpoint_ that `parameter` stands for. Throws
   /// MalformedUri if the value is invalid.
-  void read(const Parameter& parameter, std::string_view value) {
+  void read_parameter(const Parameter& parameter, std::string_view value) {
     const std::string name{parameter.name};
     if (parameter.text) {
-      *parameter.text = decode(value, name);
+      *parameter.text = percent_decode(value, name);
     } else if (parameter.time) {
       const auto time = duration_of(value, "ms");
       if (!time) fail(name + " must be " + duration_forms + "; a number alone is milliseconds");
@@ -291,13 +291,13 @@ class UriParser {
         fail("spin must be a duration of 1ms at most, such as 50us");
       endpoint_.spin = *time;
     } else if (name == "max_idle") {
-      endpoint_.max_idle = static_cast<std::size_t>(number<int>(value, name));
+      endpoint_.max_idle = static_cast<std::size_t>(parse_number<int>(value, name));
     } else if (name == "namespace") {
       // An unset variable in a template would otherwise join the Clients that have no namespace.
       if (value.empty()) fail("namespace must not be empty: for none, leave the parameter out");
-      endpoint_.key_namespace = decode(value, name);
+      endpoint_.key_namespace = percent_decode(value, name);
     } else if (name == "db") {
-      endpoint_.database = number<int>(value, name);
+      endpoint_.database = parse_number<int>(value, name);
     } else {
       if (value != "true" && value != "false") fail("insecure must be true or false");
       endpoint_.tls->insecure = value == "true";
@@ -307,7 +307,7 @@ class UriParser {
   /// Returns the name of an unknown parameter, quoted for an error message. Returns an empty string
   /// if the name could be the tail of a password that contains a '?'. That includes the case that
   /// `has_value` is false, because the parameter has no value.
-  [[nodiscard]] std::string quoted(std::string_view name, bool has_value) const {
+  [[nodiscard]] std::string quote_name_if_safe(std::string_view name, bool has_value) const {
     constexpr auto letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_";
     const bool is_word = name.find_first_not_of(letters) == name.npos;
     const bool is_before_host = uri_.find('@', uri_.find('?')) != uri_.npos;
@@ -335,7 +335,7 @@ REDIS_LOCK_DEFINITION Endpoint Endpoint::from_env(const char* variable) {
   // NOLINTNEXTLINE(concurrency-mt-unsafe): getenv() is safe as long as nothing changes the environment
   const char* const uri = std::getenv(variable);
   if (uri == nullptr) throw not_configured("it is not set");
-  if (detail::unwrapped(uri).empty()) throw not_configured("it is empty");
+  if (detail::without_blanks_and_quotes(uri).empty()) throw not_configured("it is empty");
   try {
     auto endpoint = parse(uri);
     endpoint.origin = variable;

@@ -122,7 +122,7 @@ inline void validate_namespace(std::string_view name) {
       "key_namespace must not contain braces, which would change the cluster slots of its keys");
   // A line end that was copied along would silently make another namespace, with other holders.
   for (std::size_t i = 0; i < name.size(); ++i) {
-    require(size_of_invisible(name.substr(i)) == 0,
+    require(invisible_prefix_size(name.substr(i)) == 0,
             "key_namespace must not contain control characters or other invisible characters");
   }
   for (const auto part : parts_of(name, ':')) {

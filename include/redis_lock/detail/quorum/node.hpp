@@ -199,7 +199,7 @@ class Node : Pinned {
   /// no caller uses this node again, those releases would otherwise never be resent.
   void set_aside_overdue_connection(std::unique_ptr<Connection> connection) noexcept {
     const bool is_half_closed = connection->is_half_closed();
-    if (!is_half_closed) outbox_.send_later(connection->take_unanswered());
+    if (!is_half_closed) outbox_.send_later(connection->take_unanswered_releases());
     std::vector<std::unique_ptr<Connection>> spares;  // these may be dead too
     {
       const std::lock_guard guard{mutex_};
@@ -208,7 +208,7 @@ class Node : Pinned {
                               Failure::Kind::transient);
       is_unresponsive_ = is_down_ = true;
       if (!is_half_closed) {
-        overdue_request_sent_at_ = connection->silent_since();
+        overdue_request_sent_at_ = connection->oldest_pending_request_at();
         std::swap(overdue_connection_, connection);
         has_overdue_connection_ = true;
       }
@@ -253,7 +253,7 @@ class Node : Pinned {
  private:
   /// Returns `connection`, which may be null, to the pool as one that has failed.
   void discard(std::unique_ptr<Connection> connection) noexcept {
-    if (connection) connection->retire();
+    if (connection) connection->mark_unusable();
     pool_.give_back(std::move(connection));
   }
 
@@ -264,14 +264,14 @@ class Node : Pinned {
     while (!new_connections_.empty() && !opened) {
       opened = std::move(new_connections_.back());
       new_connections_.pop_back();
-      if (opened->stale()) opened.reset();
+      if (opened->is_closed_or_has_input()) opened.reset();
     }
     return opened;
   }
 
   /// Returns whether a reply on `connection` has been pending for longer than command_timeout.
   [[nodiscard]] bool is_reply_overdue(const Connection& connection) const {
-    const auto since = connection.silent_since();
+    const auto since = connection.oldest_pending_request_at();
     return since != never && Time::clock::now() - since > endpoint_.command_timeout;
   }
   /// Reads the replies that have arrived, and returns whether one has still been pending for longer
@@ -291,7 +291,7 @@ class Node : Pinned {
   [[nodiscard]] bool has_overdue_reply_arrived() const noexcept try {
     overdue_connection_->receive_pending();
     return (!overdue_connection_->has_pending_replies() ||
-            overdue_connection_->silent_since() > overdue_request_sent_at_) &&
+            overdue_connection_->oldest_pending_request_at() > overdue_request_sent_at_) &&
            !is_reply_overdue(*overdue_connection_);
   } catch (const std::exception&) {  // the connection is closed, or out of memory
     return false;
@@ -316,7 +316,7 @@ class Node : Pinned {
       }
     }
     try {
-      if (late->has_pending_replies()) pool_.report_failure(*late, no_reply());
+      if (late->has_pending_replies()) pool_.report_failure(*late, reply_timeout_failure());
     } catch (const std::exception&) {  // out of memory: each of them times out by itself
     }
     discard(std::move(late));
@@ -339,8 +339,8 @@ class Node : Pinned {
       try {
         auto& connector = *node_.connector_;
         if (!pending_connection_)
-          pending_connection_ =
-              connector.begin_to(Connector::Purpose::pinged_server, {}, loop.waker_for(*this));
+          pending_connection_ = connector.begin_connect_to(Connector::Purpose::pinged_server, {},
+                                                           loop.waker_for(*this));
         opened = connector.advance(pending_connection_);
         if (!opened)
           return loop.wait_for(*this, pending_connection_->polled(), pending_connection_->due());

@@ -136,7 +136,7 @@ class NodeChannel {
     if (is_reply_overdue_) lease->quorum.on_overdue(node_index_);
     if (!ends_wait) return;
     (void)send();
-    if (connection_) connection_->end_sending();
+    if (connection_) connection_->half_close();
     return_connection();
   }
   /// Queues `query`, a command that belongs to no lease; its result will be in `query_reply`. Does
@@ -178,7 +178,7 @@ class NodeChannel {
       });
     }
     if (requests_.empty()) return reconnect_deadline_ == Time::min() ? never : reconnect_deadline_;
-    return std::min({blpop_timers_.nudge.at, blpop_timers_.silent_until,
+    return std::min({blpop_timers_.nudge.at, blpop_timers_.keep_alive_at,
                      oldest_request_deadline(is_reply_overdue_)});
   } catch (const Failure& why) {
     fail_and_disconnect(why);
@@ -204,7 +204,7 @@ class NodeChannel {
     const auto now = Time::clock::now();
     while (requests_.size() > unsent_count_) {
       auto& first = requests_.front();
-      auto* const next = connection_->next(first.first_reply_number);
+      auto* const next = connection_->next_reply(first.first_reply_number);
       if (!next) return check_timeout(now);
       replies_[first.received_replies] = std::move(*next);
       if (++first.received_replies > 1) blpop_timers_.nudge.hurry(now);  // a BLPOP has ended
@@ -264,7 +264,7 @@ class NodeChannel {
     const Commands* query = nullptr;
     /// The numbers of replies expected and received.
     std::size_t expected_replies = 0, received_replies = 0;
-    Pipeline::Number first_reply_number = 0;
+    Pipeline::ReplyNumber first_reply_number = 0;
     bool is_result_wanted = lease != nullptr;  // whether to pass the result to the lease
   };
 
@@ -295,8 +295,8 @@ class NodeChannel {
       cancel_connection_request();
       // An earlier user may have left a request that is still without a reply.
       is_reply_overdue_ = connection_->has_pending_replies() &&
-                          connection_->silent_since() < now - reply_timeout() &&
-                          !connection_->stale();
+                          connection_->oldest_pending_request_at() < now - reply_timeout() &&
+                          !connection_->is_closed_or_has_input();
       return;
     }
     if (!connect_notifier_) connect_notifier_ = std::make_shared<ConnectNotifier>(wake_caller_);
@@ -322,7 +322,7 @@ class NodeChannel {
   void add_commands(PendingRequest& pending) {
     const auto before = commands_.size();
     if (pending.query) {
-      commands_.add_again(*pending.query, 0);
+      commands_.add_copy_as_eval(*pending.query, 0);
     } else if (pending.release) {
       // Send the script's text: by the time a slow node replies NOSCRIPT, the program may have
       // exited.
@@ -362,12 +362,12 @@ class NodeChannel {
     // immediately. The probe removes it.
     add_call(commands_, probe_call(keys, ProbeMode::inspect, pending.lease->signal_expire),
              SendScript::as_text);
-    commands_.add({"BLPOP", keys.signal, in_seconds(wait, whole_seconds)});
+    commands_.add({"BLPOP", keys.signal, format_blpop_timeout(wait, whole_seconds)});
     pending.kind = RequestKind::wait;
     connection_->mark_waiting(true);
     wait += blocking_slack(whole_seconds);
     blpop_timers_.nudge = {after(pending.request.sent, wait + milliseconds{1})};
-    blpop_timers_.silent_until = pending.request.sent + longest_silence;
+    blpop_timers_.keep_alive_at = pending.request.sent + keep_alive_interval;
   }
 
   /// Returns a request that NodeHealth records as `kind`. Another caller may use the connection
@@ -447,7 +447,7 @@ class NodeChannel {
       if (how == BlpopResult::refused && next->is_error()) refusal = &*next;
       ++next;
     }
-    expect(*next, next->is_ok() || next->is_nil(), "SET");
+    expect_reply(*next, next->is_ok() || next->is_nil(), "SET");
     if (!connection_->capabilities().runs_scripts) {
       const auto& check = next[1];
       if (is_about_missing_scripts(check) || is_about_several_slots(check)) throw failure_of(check);

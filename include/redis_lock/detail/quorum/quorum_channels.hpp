@@ -198,7 +198,7 @@ class QuorumChannels : Pinned {
       if (has_replied(i, lease)) continue;
       const auto failure = failure_of_node(i);
       const bool is_silent = failure.code() == errc::timed_out &&
-                             !retries_silence(channels_[i].node.endpoint().retry_for);
+                             !retries_unresponsive_server(channels_[i].node.endpoint().retry_for);
       if (is_silent || !failure.is_transient()) ++hopeless;
     }
     if (hopeless > node_count_ / 2 || Time::clock::now() >= end) throw no_majority_failure(lease);
