@@ -252,7 +252,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
                                             const std::stop_token& token);
 #endif
   [[nodiscard]] bool acquire_for(const detail::LockRequest& request);
-  void refuse_holder(const char* operation) const;
+  void throw_if_held_by_caller(const char* operation) const;
   [[nodiscard]] const Options& validated_options() const noexcept;
   /// Starts the wait of an async_lock(). Defined in detail/impl/async.hpp.
   [[nodiscard]] std::weak_ptr<detail::PendingAcquisition> begin_to_wait(

@@ -413,7 +413,7 @@ TEST(RenewalWithoutMemory, LeavesNoLeaseInFlight) {
   const auto lease = std::make_shared<Lease>();
   lease->dispatcher = std::make_shared<EventDispatcher>(
       std::make_shared<redis_lock::detail::Counters>(), "name", Options{});
-  lease->certain = 3s;
+  lease->certain_duration = 3s;
   constexpr auto left = 1200ms;  // so the renewal is due at once
   lease->expires_at = redis_lock::detail::Time::clock::now() + left;
   lease->stop_renewing_at = redis_lock::detail::never;

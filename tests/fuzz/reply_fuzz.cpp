@@ -222,7 +222,7 @@ void defer(ScriptedServer&, std::string_view) {
         lease->keys = keys;
         lease->id = id;
         lease->dispatcher = dispatcher;
-        lease->since = Time::clock::now();
+        lease->held_since = Time::clock::now();
         const auto release = [&] { return std::make_unique<BackgroundRelease>(lease); };
         if (outbox->try_send_now(keys->lock, release)) ++sent;
       }

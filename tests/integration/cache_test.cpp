@@ -379,7 +379,7 @@ TEST_F(CacheWaiters, DoNotShareAValueThatWasRequestedBeforeTheirCall) {
   using redis_lock::detail::Time;
   redis_lock::detail::SharedValue::Result read;
   const auto requested_at = Time::clock::now();
-  read.share("old", requested_at);
+  read.store_if_newer("old", requested_at);
   EXPECT_NE(read.value_for(requested_at - 1ms), nullptr);
   EXPECT_EQ(read.value_for(requested_at + 1ms), nullptr) << "it may be invalidated already";
 }

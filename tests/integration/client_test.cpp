@@ -251,7 +251,7 @@ TEST_F(Idle, ConnectionsAreClosedByTheBackgroundThread) {
     const auto runs = std::exchange(requested_runs, {});
     ASSERT_EQ(runs.size(), 1U) << "once is enough";
     EXPECT_GE(runs.front(), start + longest_idle);
-    maintenance->run_by(runs.front());
+    maintenance->schedule_no_later_than(runs.front());
     EXPECT_TRUE(are_connected(watcher)) << connections();
     EXPECT_GE(detail::Time::clock::now(), start + longest_idle);
   }

@@ -324,7 +324,7 @@ class QuorumSimulation {
     return to.number == sent.connection &&
            std::any_of(to.unanswered.begin(), to.unanswered.end(), [&](const Request& each) {
              return each.id == sent.request.id && each.kind == sent.request.kind &&
-                    each.sent == sent.request.sent;
+                    each.sent_at == sent.request.sent_at;
            });
   }
   /// Tells the process that an answer is late. A long wait goes on while the node answers the WaitMonitor.
@@ -333,11 +333,11 @@ class QuorumSimulation {
     if (process.is_paused)
       return schedule(sent.process, now_, [=, this] { check_timeout(i, sent); });
     if (!is_owed(i, sent)) return;
-    const auto end = sent.request.sent + sent.request.blpop_timeout;
+    const auto end = sent.request.sent_at + sent.request.blpop_timeout;
     if (now_ < end && !nodes_[i].is_frozen)
       return in(probe_interval, [=, this] { check_timeout(i, sent); });
     process.leases.on_overdue(i);
-    if (sent.request.kind == Kind::queue && process.leases.id() == sent.request.id)
+    if (sent.request.kind == Kind::blpop_then_set && process.leases.id() == sent.request.id)
       process.leases.waiter().abort_blpop();
     advance(sent.process);
   }
@@ -369,7 +369,7 @@ class QuorumSimulation {
     }
     const bool is_theirs = !node.key.empty() && node.key == request.id;
     switch (request.kind) {
-      case Kind::queue:
+      case Kind::blpop_then_set:
         if (!node.key.empty()) node.signal_until = {};  // of an earlier release
         if (now_ >= node.signal_until) {
           node.line.push_back(sent);
@@ -378,15 +378,15 @@ class QuorumSimulation {
         }
         node.signal_until = {};
         [[fallthrough]];
-      case Kind::take: return take(i, sent);
-      case Kind::read: return answer(i, sent, false);
+      case Kind::set: return take(i, sent);
+      case Kind::read_holder: return answer(i, sent, false);
       case Kind::extend:
         if (is_theirs) node.end = now_ + lease_at(node, request);
         return answer(i, sent, is_theirs);
       case Kind::release:
         if (is_theirs) node.key.clear();
         answer(i, sent, is_theirs);
-        if (is_theirs && request.wakes) wake(i);
+        if (is_theirs && request.wakes_next_waiter) wake(i);
         return;
       case Kind::none: return;
     }
@@ -449,7 +449,7 @@ class QuorumSimulation {
     const auto said = is_theirs          ? ScriptResult::ok
                       : node.key.empty() ? ScriptResult::gone
                                          : ScriptResult::other_holder;
-    const bool reports_holder = !is_theirs && sent.request.asks_holder;
+    const bool reports_holder = !is_theirs && sent.request.reads_holder;
     const Answer answer{said, reports_holder ? node.key : std::string{}, left};
     const Found found{node.granted_at, now_, node.end};
     schedule(sent.process, to.returns, [=, this] {
@@ -737,7 +737,7 @@ class QuorumSimulation {
     auto& process = processes_[p];
     const auto& mine = process.leases.nodes();
     const auto is_voting = [](const auto& node) {
-      return node.key.exists() || node.key.pending_write() == Kind::take;
+      return node.key.exists() || node.key.pending_write() == Kind::set;
     };
     if (process.is_paused || !process.wants || vacant_since_ != never ||
         std::any_of(mine.begin(), mine.end(), is_voting) ||

@@ -33,15 +33,15 @@ TEST(MajorityRules, GrantTheLockOnlyForAMajorityOfCertainLeases) {
     rule.on_sent(node, request);
     EXPECT_TRUE(rule.on_reply(node, request, true, start));
   };
-  grant(0, Kind::take);
+  grant(0, Kind::set);
   EXPECT_FALSE(rule.try_acquire(start)) << "one of three";
-  grant(1, Kind::queue);
+  grant(1, Kind::blpop_then_set);
   EXPECT_FALSE(rule.try_acquire(start)) << "a claim is not a lease";
   grant(1, Kind::extend);
   EXPECT_FALSE(rule.try_acquire(start + 3s)) << "the leases have expired";
   EXPECT_EQ(rule.held_until(), Time::min());
   EXPECT_TRUE(rule.try_acquire(start));
-  EXPECT_EQ(rule.held_until(), start + redis_lock::detail::validity(3s));
+  EXPECT_EQ(rule.held_until(), start + redis_lock::detail::minus_clock_drift(3s));
 }
 
 /// A lock for which three nodes were just asked.
@@ -79,13 +79,13 @@ class QuorumStates : public ThreeNodes {
 
 TEST_F(QuorumStates, OfAMajorityHoldTheLockFromBeforeTheRequest) {
   EXPECT_EQ(leases.phase(), QuorumState::Phase::held);
-  EXPECT_EQ(leases.rule().held_until(), start + redis_lock::detail::validity(3s));
+  EXPECT_EQ(leases.rule().held_until(), start + redis_lock::detail::minus_clock_drift(3s));
   EXPECT_EQ(leases.id(), asked[0].id);
 }
 
 TEST_F(QuorumStates, CountWhenAMajorityIsConfirmedLaterThanTheirGrant) {
   const auto joins = leases.take_request(2, start + 20ms);
-  EXPECT_EQ(joins.kind, NodeRequest::Kind::take);
+  EXPECT_EQ(joins.kind, NodeRequest::Kind::set);
   EXPECT_NE(joins.id, asked[2].id) << "each SET has an id of its own";
   leases.start_extension(3s, start + 1000ms);
   const auto one = leases.take_request(0, start + 1000ms),
@@ -115,7 +115,7 @@ TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
   leases.start_extension(3s, start + 200ms);
   answer(0, leases.take_request(0, start + 200ms), grant, start + 201ms);
   answer(1, leases.take_request(1, start + 200ms), grant, start + 201ms);
-  EXPECT_EQ(leases.rule().held_until(), start + 200ms + redis_lock::detail::validity(1s));
+  EXPECT_EQ(leases.rule().held_until(), start + 200ms + redis_lock::detail::minus_clock_drift(1s));
 }
 
 TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {
@@ -145,7 +145,7 @@ TEST_F(QuorumStates, WithoutRenewalGiveTheRestToOneThatJoins) {
   leases.set_auto_renewal_end(Time::min());
   ASSERT_LE(leases.next_request_at(2), start + 1s);
   const auto joins = leases.take_request(2, start + 1s);
-  EXPECT_EQ(joins.sent + joins.lease, leases.rule().held_until());
+  EXPECT_EQ(joins.sent_at + joins.lease, leases.rule().held_until());
   answer(2, joins, grant, start + 1001ms);
   EXPECT_EQ(leases.next_request_at(), Time::max()) << "the others are not extended";
 }
@@ -205,7 +205,7 @@ class WaiterOnNodes : public ThreeNodes {
     for (std::size_t i = 0; i < 3; ++i) {
       ASSERT_LE(leases.next_request_at(i), now);
       reads.push_back(leases.take_request(i, now));
-      ASSERT_EQ(reads.back().kind, Kind::read);
+      ASSERT_EQ(reads.back().kind, Kind::read_holder);
     }
     for (std::size_t i = 0; i < 3; ++i)
       answer(i, reads[i], {ScriptResult::other_holder, holders[i], left}, now);
@@ -240,14 +240,14 @@ TEST_F(WaiterOnNodes, LeavesTheQueueIfALeftoverKeyBlocksIt) {
   const auto leaves = leases.take_request(0, start + 4001ms);
   EXPECT_EQ(leaves.kind, Kind::release);
   EXPECT_EQ(leaves.id, wait.id);
-  EXPECT_EQ(leases.take_request(1, start + 4001ms).kind, Kind::take);
+  EXPECT_EQ(leases.take_request(1, start + 4001ms).kind, Kind::set);
 }
 
 TEST_F(WaiterOnNodes, ReadsANodeAgainThatWasDown) {
   leases.set_reachability(0, QuorumState::Reachability::down, {});
   leases.on_failure(0, asked[0], true, start);
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
-  ASSERT_EQ(leases.take_request(1, start + 1ms).kind, Kind::queue);
+  ASSERT_EQ(leases.take_request(1, start + 1ms).kind, Kind::blpop_then_set);
   read({"another", "another", "another"}, start + 3001ms);
   EXPECT_EQ(leases.waiter().queued_at(), 0U);
 }
@@ -256,7 +256,7 @@ TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWait) {
   leases.on_failure(0, queue(), true, start + 2ms);
   read({"another", "another", "another"}, start + 2ms);
   ASSERT_EQ(leases.waiter().queued_at(), 1U);
-  ASSERT_EQ(leases.take_request(1, start + 2ms).kind, Kind::queue);
+  ASSERT_EQ(leases.take_request(1, start + 2ms).kind, Kind::blpop_then_set);
   read({"another", "another", "another"}, start + 3002ms);
   EXPECT_EQ(leases.waiter().queued_at(), 0U);
 }
@@ -293,7 +293,7 @@ TEST_F(WaiterOnNodes, MovesWhenAnEarlierNodeAnswersLate) {
   leases.on_overdue(0);
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 30ms);
   ASSERT_EQ(leases.take_request(0, start + 30ms).kind, Kind::release);
-  ASSERT_EQ(leases.take_request(1, start + 30ms).kind, Kind::queue);
+  ASSERT_EQ(leases.take_request(1, start + 30ms).kind, Kind::blpop_then_set);
   answer(0, leases.take_request(0, start + 30ms), refusal, start + 40ms);
   EXPECT_EQ(leases.waiter().queued_at(), 0U);
 }
@@ -317,7 +317,7 @@ TEST_F(WaiterOnNodes, WakesNoWaiterWithAKeyThatTheHolderLacks) {
   }
   const auto release = leases.take_request(0, start + 1300ms);
   EXPECT_EQ(release.kind, Kind::release);
-  EXPECT_FALSE(release.wakes);
+  EXPECT_FALSE(release.wakes_next_waiter);
   EXPECT_EQ(leases.waiter().queued_at(), 1U);
 }
 
@@ -344,7 +344,7 @@ TEST_F(WaiterOnNodes, YieldsToAFreshClaimOnALaterNode) {
       state.on_reply(i, state.take_request(i, start),
                      {ScriptResult::other_holder, i == 1 ? "woken" : "", left}, start);
     state.advance(start);
-    EXPECT_EQ(state.take_request(0, start).kind, left == 4500ms ? Kind::read : Kind::take);
+    EXPECT_EQ(state.take_request(0, start).kind, left == 4500ms ? Kind::read_holder : Kind::set);
   }
 }
 

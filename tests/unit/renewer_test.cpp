@@ -31,7 +31,7 @@ std::shared_ptr<Lease> begin_lease(std::chrono::milliseconds expire,
   auto lease = std::make_shared<Lease>();
   lease->dispatcher =
       std::make_shared<EventDispatcher>(std::make_shared<Counters>(), "name", options);
-  lease->certain = expire;
+  lease->certain_duration = expire;
   lease->expires_at = Time::clock::now() + expire;
   lease->stop_renewing_at = never;
   return lease;
@@ -94,7 +94,7 @@ TEST(UnansweredRenewal, MayHaveShortenedALongExtension) {
 TEST(HeldTime, IsNeverNegative) {
   Lease lease;
   const auto now = Time::clock::now();
-  lease.since = now;
+  lease.held_since = now;
   EXPECT_EQ(lease.held_for(now - 4ms), 0ms) << "by a coarse clock, which is behind";
   EXPECT_EQ(lease.held_for(now + 4ms), 4ms);
 }

@@ -31,7 +31,7 @@ class InspectableOnce : public redis_lock::detail::Once {
     namespace detail = redis_lock::detail;
     auto& client = state().backend().client();
     const auto key = key_of_value();
-    auto limits = client.limits(client.slot_of(key));
+    auto limits = client.default_limits(client.slot_of(key));
     limits.retry_for = retry_for;
     const auto read = [&](detail::Connection& connection) -> std::optional<Marker> {
       detail::Commands commands;

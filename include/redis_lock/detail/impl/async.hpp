@@ -17,7 +17,7 @@ namespace redis_lock {
 template <class Backend>
 std::weak_ptr<detail::PendingAcquisition> BasicLock<Backend>::begin_to_wait(
     detail::Time deadline, std::shared_ptr<detail::WaitReceiver> receiver) {
-  return detail::AsyncAcquisition<Backend>::create_and_start(state_->process(), deadline,
+  return detail::AsyncAcquisition<Backend>::create_and_start(state_->local_state(), deadline,
                                                              std::move(receiver));
 }
 

@@ -50,9 +50,9 @@ bool without_exceptions(std::error_code& error, Work&& work) noexcept {
 /// already lost, the token is already stopped. If nothing is held, the token is never stopped.
 template <class State>
 [[nodiscard]] std::stop_token lost_token(const State& state) {
-  const auto lease = state.current();
+  const auto lease = state.held_lease();
   if (!lease) return {};
-  if (auto* const renewer = state.process().renewer) {  // the renewer detects the expiry
+  if (auto* const renewer = state.local_state().renewer) {  // the renewer detects the expiry
     with_error_context("lost_token", state.name(), [&] { renewer->start(); });
     renewer->track_lease(lease);
   }
@@ -72,7 +72,7 @@ template <class Backend>
 BasicLock<Backend>::~BasicLock() {
   const auto entry_points = state_->entry_points();
   entry_points.close(*state_, true);
-  if (entry_points.is_unused(*state_, false)) {
+  if (entry_points.can_be_destroyed(*state_, false)) {
     entry_points.destroy(state_);
   } else {
     detail::keep_reachable(state_);
@@ -157,13 +157,13 @@ void BasicLock<Backend>::throw_if_lost() const {
 
 template <class Backend>
 LossReason BasicLock<Backend>::loss_reason() const noexcept {
-  const auto lease = state_->latest();
+  const auto lease = state_->latest_lease();
   return lease ? lease->loss_reason() : LossReason::none;
 }
 
 template <class Backend>
 std::chrono::steady_clock::time_point BasicLock<Backend>::expires_at() const noexcept {
-  const auto lease = state_->current();
+  const auto lease = state_->held_lease();
   if (!lease) return std::chrono::steady_clock::time_point::min();
   return detail::to_steady(lease->owned_until());
 }
@@ -193,7 +193,7 @@ const std::string& BasicLock<Backend>::name() const noexcept {
 
 template <class Backend>
 std::string BasicLock<Backend>::id() const {
-  const auto lease = state_->latest();
+  const auto lease = state_->latest_lease();
   return lease ? std::string(detail::display_id(lease->id)) : state_->options().id;
 }
 

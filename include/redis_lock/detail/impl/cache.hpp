@@ -100,7 +100,7 @@ class ComputeScope : Pinned {
     ClientState& client, const char* operation, const std::string& name, const Commands& commands,
     const Deadline& retry_deadline = never, Cancellation* cancellation = nullptr) {
   require_size("key", name, size_limit::name);
-  auto limits = client.limits(client.slot_of(value_key(client.endpoint(), name)));
+  auto limits = client.default_limits(client.slot_of(value_key(client.endpoint(), name)));
   limits.deadline = retry_deadline;
   limits.cancellation = cancellation;
   return client.run_operation(operation, name, limits, [&](OperationLink& link) {
@@ -207,32 +207,33 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
 
   const LeaveGate at_front{&queue.gate};
   const auto check_outage = [&] {
-    with_error_context("lock", name(),
-                       [&] { return queue.outage.inherit(called, endpoint.retry_for); });
+    with_error_context("lock", name(), [&] {
+      return queue.outage.retry_start_or_throw(called, endpoint.retry_for);
+    });
   };
   (void)run_as_part_of_wait(FunctionRef<void()>{check_outage});
   const auto requested_at = Time::clock::now();
   try {
     const bool is_acquired = wait_at_server();
     queue.outage.clear();
-    if (value) queue.latest_read.share(*value, requested_at);
+    if (value) queue.latest_read.store_if_newer(*value, requested_at);
     return is_acquired;
   } catch (const Error&) {
-    queue.outage.adopt(state().process().outage);
+    queue.outage.copy_from(state().local_state().outage);
     throw;
   }
 }
 
 REDIS_LOCK_DEFINITION bool ValueLock::run_as_part_of_wait(const FunctionRef<void()>& read_value,
                                                           const Cancellation* cancellation) {
-  BlockingWaitReporter waiting{state().process().dispatcher};
+  BlockingWaitReporter waiting{state().local_state().dispatcher};
   try {
     read_value();
   } catch (const Error& error) {
     if (cancellation && cancellation->requested()) return false;
-    throw waiting.fail(error);
+    throw waiting.record_failure(error);
   }
-  waiting.succeed();
+  waiting.record_success();
   return true;
 }
 
@@ -267,7 +268,7 @@ REDIS_LOCK_DEFINITION std::string ValueLock::compute(
 REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds ttl) {
   require_size("value", value, size_limit::value);
   const auto key = key_of_value();
-  const auto lease = state().current();
+  const auto lease = state().held_lease();
   const auto expire =
       ttl == no_expiry ? std::string{} : std::to_string(clamp_duration(ttl).count());
   state().evaluate("guarded_set", store_value_script, {key, lease ? lease->keys->signal : key},
@@ -276,7 +277,7 @@ REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds
 }
 
 REDIS_LOCK_DEFINITION void ValueLock::keep_after_unlock(Time time) {
-  if (const auto lease = state().current()) lease->kept_until = time;
+  if (const auto lease = state().held_lease()) lease->kept_until = time;
 }
 
 }  // namespace detail

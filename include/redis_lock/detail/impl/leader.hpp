@@ -138,13 +138,13 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     [[nodiscard]] std::optional<std::string> other_holder(detail::Cancellation& cancellation) {
       auto& client = state().backend().client();
       const auto key = detail::routable_keys(client.endpoint(), name(), state().options()).lock;
-      auto limits = client.limits(client.slot_of(key));
+      auto limits = client.default_limits(client.slot_of(key));
       limits.cancellation = &cancellation;
       auto holder = client.run_operation(
           "owner", name(), limits,
           [&](detail::Connection& connection) { return detail::owner(connection, key); });
       // Compares whole ids, because instances may share Options::id.
-      const auto own = state().latest();
+      const auto own = state().latest_lease();
       if (holder && (detail::is_placeholder(*holder) || (own && own->id == *holder)))
         holder.reset();
       return holder;

@@ -51,7 +51,7 @@ bool GuardingLock<Backend>::reset(std::string_view holder) {
 
 template <class Backend>
 std::uint64_t GuardingLock<Backend>::fencing_token() const {
-  const auto lease = this->state().latest();
+  const auto lease = this->state().latest_lease();
   if (lease && lease->fencing_token != 0) return lease->fencing_token;
   throw detail::error_of("fencing_token", this->name(),
                          {errc::not_owned, "it was not acquired with fencing"});

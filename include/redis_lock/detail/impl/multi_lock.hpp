@@ -44,7 +44,7 @@ REDIS_LOCK_DEFINITION MultiLock::MultiLock(Client client, std::vector<std::strin
 REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
   // A callback of one lock may wait for any of the others, or use them. So all waits end before the
   // first callback is awaited, and all callbacks end before the first lock is destroyed.
-  for (auto& each : *this) each.state().end_waits();
+  for (auto& each : *this) each.state().cancel_waits();
   for (auto i = size_; i > 0; --i) {
     auto& state = locks_[i - 1].state();
     state.entry_points().close(state, true);
@@ -65,7 +65,7 @@ REDIS_LOCK_DEFINITION bool MultiLock::acquire(const detail::LockRequest& request
   for (auto& each : *this) {
     ordered.emplace_back(each);
     // The limit is set on each call, because a forked child gets new dispatchers.
-    each.state().process().dispatcher->share_thread_limit(this);
+    each.state().local_state().dispatcher->share_thread_limit(this);
   }
   return detail::lock_in_order(ordered.data(), ordered.size(), request);
 }

@@ -63,7 +63,7 @@ class OrderedLock {
         acquire_(&acquire_as<Backend>),
         unlock_(&unlock_as<Backend>),
         throw_if_lost_(&throw_if_lost_as<Backend>),
-        refuse_holder_(&refuse_holder_as<Backend>) {}
+        throw_if_held_by_caller_(&refuse_holder_as<Backend>) {}
 
   /// Returns the name of the lock, which is the first sort key.
   [[nodiscard]] const std::string& name() const noexcept { return *name_; }
@@ -91,7 +91,9 @@ class OrderedLock {
   void throw_if_lost() const { throw_if_lost_(lock_); }
   /// Throws resource_deadlock_would_occur if the calling thread holds the lock object, and so would
   /// wait for itself. `operation` names the call in the error message.
-  void refuse_holder(const char* operation) const { refuse_holder_(lock_, operation); }
+  void throw_if_held_by_caller(const char* operation) const {
+    throw_if_held_by_caller_(lock_, operation);
+  }
 
  private:
   // Each of these functions casts `lock` back to its class. They are stored as function pointers,
@@ -110,7 +112,7 @@ class OrderedLock {
   }
   template <class Backend>
   static void refuse_holder_as(void* lock, const char* operation) {
-    static_cast<BasicLock<Backend>*>(lock)->refuse_holder(operation);
+    static_cast<BasicLock<Backend>*>(lock)->throw_if_held_by_caller(operation);
   }
 
   void* lock_;
@@ -120,7 +122,7 @@ class OrderedLock {
   bool (*acquire_)(void*, const LockRequest&);
   void (*unlock_)(void*) noexcept;
   void (*throw_if_lost_)(void*);
-  void (*refuse_holder_)(void*, const char*);
+  void (*throw_if_held_by_caller_)(void*, const char*);
 };
 
 /// Sorts `count` locks into the lock order, which is the same in all processes: by name, then by

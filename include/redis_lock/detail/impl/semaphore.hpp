@@ -29,8 +29,8 @@ REDIS_LOCK_DEFINITION Semaphore::Semaphore(Client client, std::string name, std:
       permits_(permits) {}
 
 REDIS_LOCK_DEFINITION std::size_t Semaphore::available() {
-  const auto taken =
-      detail::with_error_context("available", name(), [&] { return state().backend().taken(); });
+  const auto taken = detail::with_error_context("available", name(),
+                                                [&] { return state().backend().count_holders(); });
   return permits_ - std::min(permits_, static_cast<std::size_t>(taken));
 }
 

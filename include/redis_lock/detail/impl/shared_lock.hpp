@@ -69,9 +69,9 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
     const auto thread = this_thread_.number();
     const std::lock_guard guard{mutex_};
     auto found = look_up(thread);
-    if (ends && (found == states_.end() || !found->state->current())) {
+    if (ends && (found == states_.end() || !found->state->held_lease())) {
       const auto left = std::find_if(states_.begin(), states_.end(), [](const Entry& each) {
-        return each.thread != 0 && each.life.expired() && each.state->current();
+        return each.thread != 0 && each.life.expired() && each.state->held_lease();
       });
       if (left != states_.end()) {
         if (found != states_.end()) found->thread = 0;
@@ -95,18 +95,18 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   void put_back() noexcept {
     const std::lock_guard guard{mutex_};
     const auto found = look_up(this_thread_.number());
-    if (found != states_.end() && !found->state->current()) found->thread = 0;
+    if (found != states_.end() && !found->state->held_lease()) found->thread = 0;
   }
   /// Returns the lease of a read lock whose release Redis may not have confirmed yet, or null if
   /// there is none.
-  [[nodiscard]] State::LeasePtr releasing() {
+  [[nodiscard]] State::LeasePtr unconfirmed_release() {
     for (std::size_t i = 0; auto* const state = at(i); ++i) {
-      if (auto lease = state->releasing()) return lease;
+      if (auto lease = state->unconfirmed_release()) return lease;
     }
     return nullptr;
   }
   /// Closes all reader states, which releases their read locks. Returns whether all states can be
-  /// destroyed: see LockState::is_unused().
+  /// destroyed: see LockState::can_be_destroyed().
   ///
   /// After the time `until`, the remaining states do not wait for replies to their releases: a
   /// server that has not answered one is unlikely to answer the others. The loop uses indices,
@@ -115,7 +115,7 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
     for (std::size_t i = 0; auto* const state = at(i); ++i)
       state->entry_points().close(*state, Time::clock::now() < until);
     for (std::size_t i = 0; auto* const state = at(i); ++i) {
-      if (!state->entry_points().is_unused(*state, false)) return false;
+      if (!state->entry_points().can_be_destroyed(*state, false)) return false;
     }
     return true;
   }
@@ -132,9 +132,11 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   /// acquisitions take an unconfirmed release of the writer into account.
   [[nodiscard]] std::shared_ptr<State> make_state() const {
     std::shared_ptr<State> state{new_lock_state(access_, writer_.name(), Options{writer_.options()},
-                                                writer_.process().pending_waits),
+                                                writer_.local_state().pending_waits),
                                  writer_.entry_points().destroy};
-    state->siblings.releasing = [&writer = writer_] { return writer.releasing(); };
+    state->shared_lock_hooks.unconfirmed_release = [&writer = writer_] {
+      return writer.unconfirmed_release();
+    };
     return state;
   }
   /// Returns the state at `index`, or null if `index` is past the end. The pointer stays valid for
@@ -187,12 +189,13 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
             return detail::new_shared<detail::ReaderStates>(access, writer);
           })) {
   // The functions do not capture `this`, because the states may survive this object during exit().
-  state().siblings.refuse_holder = [&reader_states = readings_](const char* operation) {
+  state().shared_lock_hooks.throw_if_held_by_caller = [&reader_states =
+                                                           readings_](const char* operation) {
     const auto* const mine = detail::ReaderStates::find(reader_states);
-    if (mine && mine->owns_lock()) mine->refuse_holder(operation);
+    if (mine && mine->owns_lock()) mine->throw_if_held_by_caller(operation);
   };
-  state().siblings.releasing = [&reader_states = readings_] {
-    return reader_states.is_this_process() ? reader_states->releasing() : nullptr;
+  state().shared_lock_hooks.unconfirmed_release = [&reader_states = readings_] {
+    return reader_states.is_this_process() ? reader_states->unconfirmed_release() : nullptr;
   };
 }
 
@@ -203,11 +206,11 @@ REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
   const auto until = detail::after(detail::Time::clock::now(), endpoint.command_timeout);
   state().entry_points().close(state(), true);
   const bool is_read = readings_.is_this_process() && !readings_->close_all(until);
-  if (state().entry_points().is_unused(state(), is_read)) delete &readings_;
+  if (state().entry_points().can_be_destroyed(state(), is_read)) delete &readings_;
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::refuse_writer(const char* operation) const {
-  if (owns_lock()) state().refuse_holder(operation);
+  if (owns_lock()) state().throw_if_held_by_caller(operation);
 }
 
 REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
@@ -264,7 +267,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::owns_lock_shared() const noexcept {
 
 REDIS_LOCK_DEFINITION void SharedLock::throw_if_lost() const {
   const auto* const mine = detail::ReaderStates::find(readings_);
-  mine && mine->current() ? mine->throw_if_lost() : GuardingLock::throw_if_lost();
+  mine && mine->held_lease() ? mine->throw_if_lost() : GuardingLock::throw_if_lost();
 }
 
 REDIS_LOCK_DEFINITION bool SharedLock::reset(std::string_view holder) {

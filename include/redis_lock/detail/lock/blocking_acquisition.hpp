@@ -25,7 +25,7 @@
 
 namespace redis_lock::detail {
 
-/// One blocking call that acquires a lock, from its start to hold() or end_without_lock().
+/// One blocking call that acquires a lock, from its start to become_holder() or end_without_lock().
 ///
 /// The lock object can be closed during any step: by exit(), by a callback, or by a thread that
 /// destroys the object while this call runs in one of its callbacks. So the caller checks
@@ -49,7 +49,7 @@ class BlockingAcquisition : Pinned {
     if (!is_in_callback_ || !may_continue()) return;
     // The destructor of the lock object waits for callbacks, so it must be able to end this call.
     cancellation_ = reentrant_call_guard_.emplace(state.pending_waits, cancellation).cancellation();
-    prepare_for_destruction();
+    keep_shared_state_alive();
   }
 
   /// Returns false if an earlier step has ended the wait, or if the lock object is closed.
@@ -61,7 +61,7 @@ class BlockingAcquisition : Pinned {
 
   /// Keeps may_continue() and end_without_lock() usable if a callback destroys the lock object
   /// while this call is outside the gate.
-  void prepare_for_destruction() noexcept {
+  void keep_shared_state_alive() noexcept {
     kept_alive_ = {state_.pending_waits, state_.dispatcher};
   }
 
@@ -72,10 +72,10 @@ class BlockingAcquisition : Pinned {
     thread_lifetime_token_ = &system::life_of_this_thread();
     contended_ = !state_.gate.try_enter();
     called_at_ = Time::clock::now();
-    const auto abandon_turn = [this] { state_.abandon_turn(true); };
-    if (contended_ &&
-        !(deadline_.at() > called_at_ &&
-          state_.gate.enter(deadline_, cancellation_, FunctionRef<void()>{abandon_turn})))
+    const auto leave_gate_without_lock = [this] { state_.leave_gate_without_lock(true); };
+    if (contended_ && !(deadline_.at() > called_at_ &&
+                        state_.gate.enter(deadline_, cancellation_,
+                                          FunctionRef<void()>{leave_gate_without_lock})))
       return end_as_timed_out_or_cancelled();
     leave_gate_guard_.gate = &state_.gate;
   }
@@ -110,7 +110,7 @@ class BlockingAcquisition : Pinned {
     state_.outage.clear();
     contended_ = contended_ || arguments.contended;
     if (arguments.awaited && arguments.awaited->found) {
-      end_reporter_->succeed();
+      end_reporter_->record_success();
       status_ = CallStatus::ended_without_lock;
     } else if (is_granted) {
       acquired_at_ = state_.adopt_granted_lease(std::move(lease));
@@ -127,13 +127,13 @@ class BlockingAcquisition : Pinned {
     if (requested_at_)
       state_.record_outage(failure, *requested_at_, arguments.outage_since,
                            arguments.retry_deadline);
-    throw end_reporter_->fail(error_of(operation_name_, dispatcher_.name(), failure));
+    throw end_reporter_->record_failure(error_of(operation_name_, dispatcher_.name(), failure));
   }
 
   /// Makes the calling thread the holder, which stays inside the gate. Then notifies on_event,
   /// which may destroy the lock object.
-  void hold() {
-    end_reporter_->succeed();
+  void become_holder() {
+    end_reporter_->record_success();
     leave_gate_guard_.gate = nullptr;
     const auto waited = *acquired_at_ - called_at_;
     if (const auto lease = state_.mark_held_by_this_thread(called_at_, *acquired_at_, contended_,
@@ -155,8 +155,8 @@ class BlockingAcquisition : Pinned {
       if (!reentrant_call_guard_ || !pending_waits_.has_ended()) return;
     }
     const auto message = describe(operation_name_, dispatcher_.name());  // while the object exists
-    if (acquired_at_) (void)state_.release(state_.latest, true);
-    if (std::exchange(leave_gate_guard_.gate, nullptr)) state_.abandon_turn(true);
+    if (acquired_at_) (void)state_.release(state_.latest_lease, true);
+    if (std::exchange(leave_gate_guard_.gate, nullptr)) state_.leave_gate_without_lock(true);
     if (ExitState::has_begun() && !is_in_callback_) {
       const auto now = Time::clock::now();
       sleep_until(std::clamp(deadline_.at(), now, now + longest_block_at_exit), cancellation_);
@@ -184,7 +184,7 @@ class BlockingAcquisition : Pinned {
   LocalState<Backend>& state_;
   const WaitList& pending_waits_ = *state_.pending_waits;
   const EventDispatcher& dispatcher_ = *state_.dispatcher;
-  /// The owners of pending_waits_ and dispatcher_. Null until prepare_for_destruction().
+  /// The owners of pending_waits_ and dispatcher_. Null until keep_shared_state_alive().
   std::pair<std::shared_ptr<WaitList>, std::shared_ptr<EventDispatcher>> kept_alive_;
   const char* const operation_name_;
   const Deadline& deadline_;

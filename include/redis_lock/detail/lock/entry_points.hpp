@@ -48,7 +48,7 @@ struct EntryPoints {
   void (*release)(State&);
   void (*unlock)(State&);
   void (*close)(State&, bool may_wait);
-  bool (*is_unused)(State&, bool has_used_part);
+  bool (*can_be_destroyed)(State&, bool has_used_part);
   void (*destroy)(const void* state);
   void (*report_loss)(const State&, const std::shared_ptr<Lease>&);
 
@@ -59,7 +59,7 @@ struct EntryPoints {
         [](State& state) { state.release(); },
         [](State& state) { state.unlock(); },
         [](State& state, bool may_wait) { state.close(may_wait); },
-        [](State& state, bool has_used_part) { return state.is_unused(has_used_part); },
+        [](State& state, bool has_used_part) { return state.can_be_destroyed(has_used_part); },
         &delete_as<State>,
         [](const State& state, const std::shared_ptr<Lease>& lease) { state.report_loss(lease); }};
   }

@@ -52,7 +52,7 @@ struct RenewalFailure {
 class LossState {
  public:
   /// Records that the lock is lost for this reason. Keeps the earlier reason, if there is one.
-  void found_lost(LossReason reason) noexcept {
+  void record_loss(LossReason reason) noexcept {
     auto none = LossReason::none;
     reason_.compare_exchange_strong(none, reason);
   }
@@ -62,7 +62,7 @@ class LossState {
   /// Returns whether a loss is recorded. Does not check whether the lease has expired.
   [[nodiscard]] bool is_lost() const noexcept { return recorded_loss_reason() != LossReason::none; }
   /// Returns whether Redis has replied that the key is gone, or has another holder.
-  [[nodiscard]] bool is_refused() const noexcept {
+  [[nodiscard]] bool is_loss_confirmed_by_server() const noexcept {
     return recorded_loss_reason() == LossReason::taken ||
            recorded_loss_reason() == LossReason::gone;
   }
@@ -160,21 +160,21 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// threads.
   EventDispatcher(std::shared_ptr<Counters> counters, std::string name, const Options& options,
                   std::shared_ptr<ThreadPool> callbacks = nullptr)
-      : on_event(options.on_event != nullptr),
-        on_lost(options.on_lost != nullptr),
-        on_wait_ended(options.on_wait_ended != nullptr),
+      : has_on_event(options.on_event != nullptr),
+        has_on_lost(options.on_lost != nullptr),
+        has_on_wait_ended(options.on_wait_ended != nullptr),
         counters_(std::move(counters)),
         name_(std::move(name)),
         uses_deferred_unlock_(options.deferred_unlock),
         callback_threads_(std::move(callbacks)) {
-    if (on_event || on_lost || on_wait_ended) {
+    if (has_on_event || has_on_lost || has_on_wait_ended) {
       user_callbacks_ = std::make_shared<const Callbacks>(
           Callbacks{options.on_event, options.on_lost, options.on_wait_ended});
     }
     if (options.on_error) on_error_ = std::make_shared<const OnError>(options.on_error);
   }
 
-  const bool on_event, on_lost, on_wait_ended;  // whether each callback is set
+  const bool has_on_event, has_on_lost, has_on_wait_ended;  // whether each callback is set
 
   /// Returns the counters for the statistics of the lock's Client, which all its locks share.
   [[nodiscard]] Counters& counters() const noexcept { return *counters_; }
@@ -187,7 +187,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// Calls on_event on this thread. If another callback of this lock object is running or queued,
   /// or an earlier event is still missing, queues the event for a callback thread instead.
   void notify(const Event& event) noexcept {
-    if (!on_event) return;
+    if (!has_on_event) return;
     std::unique_lock guard{mutex_};
     if (delivering_thread_ == 0 && queue_.empty() && is_next_in_order(event)) {
       deliver(guard, {event});
@@ -257,7 +257,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     }
     if (!receiver) return;
     // The callback thread also destroys what the function has captured. The task is tagged with the
-    // pool itself, so that ClientState::finish_releases() can wait for it.
+    // pool itself, so that ClientState::flush_releases_at_exit() can wait for it.
     ThreadPool::Task task{[function = std::move(receiver), error = std::move(error)] {
       if (error) call_back(*function, *error);
     }};
@@ -372,7 +372,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// Returns the first queued notification that can be delivered, or queue_.end() if there is
   /// none.
   [[nodiscard]] Notifications::iterator next_deliverable() noexcept {
-    if (!on_event) return queue_.begin();  // no order: only losses and errors are queued
+    if (!has_on_event) return queue_.begin();  // no order: only losses and errors are queued
     const auto found =
         std::find_if(queue_.begin(), queue_.end(),
                      [this](const Notification& report) { return is_next_in_order(report.event); });
@@ -415,7 +415,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     if (const auto functions = copy_under_mutex(user_callbacks_))
       call_back(functions->on_event, event);
     if (event.kind == Event::Kind::lost) {
-      // Read the callbacks again: on_event may have destroyed the lock object.
+      // Read the callbacks again: has_on_event may have destroyed the lock object.
       if (const auto functions = copy_under_mutex(user_callbacks_))
         call_back(functions->on_lost, make_error_code(errc::lease_lost));
     }
@@ -475,7 +475,7 @@ class EndedWaitReporter : Pinned {
   /// until another outcome is recorded.
   explicit EndedWaitReporter(const std::shared_ptr<EventDispatcher>& dispatcher)
       : counters_(dispatcher->counters()) {
-    if (!dispatcher->on_wait_ended) return;
+    if (!dispatcher->has_on_wait_ended) return;
     dispatcher_ = dispatcher;
     started_at_ = Time::clock::now();
   }
@@ -494,10 +494,10 @@ class EndedWaitReporter : Pinned {
   }
 
   /// Records that the wait has succeeded, so that nothing is reported.
-  void succeed() noexcept { dispatcher_.reset(); }
+  void record_success() noexcept { dispatcher_.reset(); }
 
-  /// Returns whether fail() has recorded that the wait ended with an error. Returns false for a
-  /// timeout or a cancellation.
+  /// Returns whether record_failure() has recorded that the wait ended with an error. Returns false
+  /// for a timeout or a cancellation.
   [[nodiscard]] bool has_failed() const noexcept { return outcome_ == EndedWait::Kind::failed; }
   /// Records that the wait was cancelled, if `cancellation` is requested. Otherwise records a
   /// timeout, and counts it in the statistics. `contended` is true if another acquisition held or
@@ -511,13 +511,13 @@ class EndedWaitReporter : Pinned {
   }
   /// Records that the wait has failed, and counts that in the statistics. Use it if no Error is
   /// available: on_wait_ended then gets std::errc::not_enough_memory.
-  void fail() noexcept {
+  void record_failure() noexcept {
     outcome_ = EndedWait::Kind::failed;
     counters_.failed();
   }
   /// Records and counts a failure with this error. Returns the error, for the caller to throw.
-  [[nodiscard]] Error fail(Error error) {
-    fail();
+  [[nodiscard]] Error record_failure(Error error) {
+    record_failure();
     return error_.emplace(std::move(error));
   }
 
@@ -536,7 +536,8 @@ class BlockingWaitReporter : public EndedWaitReporter {
  public:
   using EndedWaitReporter::EndedWaitReporter;
   ~BlockingWaitReporter() {
-    if (std::uncaught_exceptions() > uncaught_exceptions_at_start_ && !has_failed()) fail();
+    if (std::uncaught_exceptions() > uncaught_exceptions_at_start_ && !has_failed())
+      record_failure();
   }
 
  private:

@@ -171,7 +171,7 @@ void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& 
                     const Visit& visit) {
   constexpr int most_walks = 5;
   const auto perform = [&](Slot slot, const auto& work) {
-    return client.run_operation(operation, locks.prefix(), client.limits(slot), work);
+    return client.run_operation(operation, locks.prefix(), client.default_limits(slot), work);
   };
   const auto fetch_slot_map = [&](Connection&) {
     return client.runner().topology().fetch_slot_map();

@@ -41,10 +41,10 @@ struct AcquireArguments {
   const Deadline& retry_deadline;  // when to stop retrying if Redis is unreachable
   Cancellation* cancellation;      // ends the wait early; may be null
   IdSource& ids;
-  typename Backend::ReusedState& memory;
+  typename Backend::ReusedState& reused;
   /// An earlier acquisition of this lock object whose release Redis may not have confirmed yet, or
   /// null if there is none.
-  std::shared_ptr<Lease> follows;
+  std::shared_ptr<Lease> unconfirmed_release;
   /// A value whose appearance in Redis also ends the wait, or null if there is none.
   AwaitedValue* awaited;
   bool contended = false;     // output: another acquisition held or wanted the lock
@@ -56,10 +56,10 @@ struct AcquireArguments {
 struct SharedLockHooks {
   /// Throws if the calling thread holds one of the other states, and so would wait for itself.
   /// Called before a wait that has no deadline.
-  std::function<void(const char* operation)> refuse_holder{};
+  std::function<void(const char* operation)> throw_if_held_by_caller{};
   /// Returns an acquisition of another state whose release is not confirmed yet, or null if there
-  /// is none: see LockState::releasing().
-  std::function<std::shared_ptr<Lease>()> releasing{};
+  /// is none: see LockState::unconfirmed_release().
+  std::function<std::shared_ptr<Lease>()> unconfirmed_release{};
 };
 
 /// The state of one lock object in one process: the queue of its callers, the current acquisition,
@@ -74,17 +74,17 @@ struct LocalState {
 
   /// The backend, the options and the hooks must outlive this object.
   LocalState(Backend& its_backend, const std::string& name, const Options& its_options,
-             const SharedLockHooks& its_siblings, std::shared_ptr<WaitList> its_waits)
+             const SharedLockHooks& its_hooks, std::shared_ptr<WaitList> its_waits)
       : backend(its_backend),
         options(its_options),
-        siblings(its_siblings),
+        shared_lock_hooks(its_hooks),
         dispatcher(new_shared<EventDispatcher>(backend.client().counters(), name, options,
                                                renewer ? renewer->callback_threads() : nullptr)),
         pending_waits(std::move(its_waits)) {}
 
   Backend& backend;
   const Options& options;
-  const SharedLockHooks& siblings;
+  const SharedLockHooks& shared_lock_hooks;
   /// The Client's Renewer, or null if the Client has no threads (over a borrowed context).
   Renewer* const renewer = backend.renewer();
   /// The renewer if it must watch each lease, to renew the lease or to report its loss. Otherwise
@@ -102,18 +102,19 @@ struct LocalState {
   Gate gate;
   // Only the caller inside the gate uses the following five members.
   IdSource ids{options.id.empty() ? options.id_prefix : options.id + id_separator};
-  typename Backend::ReusedState memory;
+  typename Backend::ReusedState reused;
   QueueOutage outage;
-  /// True if the previous holder has handed `latest` to the next caller that enters the gate.
+  /// True if the previous holder has handed `latest_lease` to the next caller that enters the gate.
   bool is_handoff_pending = false;
-  unsigned handoffs = 0;  // hand-offs since the lock was last acquired from Redis
+  unsigned handoffs_in_a_row = 0;  // hand-offs since the lock was last acquired from Redis
   // Threads outside the gate may also read the following members.
-  /// True from the acquisition of `latest` until its unlock, even if the lease is lost meanwhile.
+  /// True from the acquisition of `latest_lease` until its unlock, even if the lease is lost
+  /// meanwhile.
   std::atomic<bool> held{false};
   /// The this_thread.number() of the latest holder, or 0 if that was an asynchronous wait.
   std::atomic<std::uint64_t> holder_thread{0};
-  std::mutex mutex;  // guards the next two members for threads outside the gate
-  LeasePtr latest;   // the current or most recent acquisition; null before the first
+  std::mutex mutex;       // guards the next two members for threads outside the gate
+  LeasePtr latest_lease;  // the current or most recent acquisition; null before the first
   std::weak_ptr<const void> holder_lifetime_token;  // expires when `holder_thread` ends
 
   /// Returns whether the calling thread has acquired the lock by a blocking call, and the lock has
@@ -124,21 +125,21 @@ struct LocalState {
   }
 
   /// Returns whether the lock was acquired by a blocking call, and not by an asynchronous wait.
-  [[nodiscard]] bool is_held_by_a_thread() const noexcept {
+  [[nodiscard]] bool is_held_by_blocking_call() const noexcept {
     return holder_thread.load(std::memory_order_relaxed) != 0;
   }
 
   /// Returns whether another thread has acquired the lock, and has not ended.
-  [[nodiscard]] bool is_held_by_running_thread() {
+  [[nodiscard]] bool is_held_by_other_live_thread() {
     const std::lock_guard guard{mutex};
-    return held && is_held_by_a_thread() && !is_held_by_this_thread() &&
+    return held && is_held_by_blocking_call() && !is_held_by_this_thread() &&
            !holder_lifetime_token.expired();
   }
 
   /// Returns the current or most recent acquisition, or null if there has been none.
-  [[nodiscard]] LeasePtr get_latest() {
+  [[nodiscard]] LeasePtr get_latest_lease() {
     const std::lock_guard guard{mutex};
-    return latest;
+    return latest_lease;
   }
 
   /// Blocks until no thread that has handed the lock off uses this object any more. Call it only
@@ -159,23 +160,23 @@ struct LocalState {
     if (!std::exchange(is_handoff_pending, false)) return std::nullopt;
     const auto now = Time::clock::now();
     if (has_lease_for_handoff(now)) {
-      latest->end_counted.store(false, std::memory_order_relaxed);  // set by the hand-off
+      latest_lease->end_counted.store(false, std::memory_order_relaxed);  // set by the hand-off
       return now;
     }
     try {
-      (void)release(latest, may_block);
+      (void)release(latest_lease, may_block);
     } catch (const std::exception&) {  // no thread held it, so none needs the error
     }
     return std::nullopt;
   }
   /// Leaves the gate without the lock. If the previous holder has handed the lock off to this
   /// caller, queues its release. `may_block` is passed on to accept_handoff().
-  void abandon_turn(bool may_block) noexcept {
+  void leave_gate_without_lock(bool may_block) noexcept {
     const PthreadCancelGuard no_cancellation;
     if (accept_handoff(may_block)) {
-      stop_renewing(*latest);
-      latest->end_counted = true;
-      backend.abandon(*latest, memory);
+      stop_renewing(*latest_lease);
+      latest_lease->end_counted = true;
+      backend.abandon(*latest_lease, reused);
     }
     gate.leave();
   }
@@ -188,23 +189,24 @@ struct LocalState {
   }
   /// Returns the latest acquisition whose release Redis may not have confirmed yet, or null if
   /// there is none. Also considers the other states of a SharedLock.
-  [[nodiscard]] std::shared_ptr<Lease> follows() const {
-    auto other = siblings.releasing ? siblings.releasing() : nullptr;
-    if (!latest || !latest->release_deferred || latest->end_counted) return other;
-    if (other && other->since.load() > latest->since.load()) return other;
-    return latest;
+  [[nodiscard]] std::shared_ptr<Lease> unconfirmed_release() const {
+    auto other =
+        shared_lock_hooks.unconfirmed_release ? shared_lock_hooks.unconfirmed_release() : nullptr;
+    if (!latest_lease || !latest_lease->release_deferred || latest_lease->end_counted) return other;
+    if (other && other->held_since.load() > latest_lease->held_since.load()) return other;
+    return latest_lease;
   }
   /// Returns the arguments for Backend::acquire(), with no cancellation and no awaited value.
   [[nodiscard]] AcquireArguments<Backend> make_arguments(const Deadline& deadline,
                                                          const Deadline& retry_deadline) {
-    return {deadline, retry_deadline, nullptr, ids, memory, follows(), nullptr};
+    return {deadline, retry_deadline, nullptr, ids, reused, unconfirmed_release(), nullptr};
   }
   /// Applies the failure of an earlier caller in the queue to the caller that is now inside the
   /// gate, whose call began at `called`. Throws that Failure if the caller has spent all of its
   /// retry_for in the queue. Otherwise returns the time from which its retry_for counts, or `never`
   /// if no outage concerns it.
   [[nodiscard]] Time inherit_outage(Time called) const {
-    return outage.is_recorded() ? outage.inherit(called, retry_for()) : never;
+    return outage.is_recorded() ? outage.retry_start_or_throw(called, retry_for()) : never;
   }
   /// Records for the callers in the queue that the caller at the front has given up, unless the
   /// reason concerns only that caller: a final error, or its own deadline. `entered` is when the
@@ -221,18 +223,18 @@ struct LocalState {
   Time adopt_granted_lease(LeasePtr lease) {
     // Jitter spreads out the renewals of leases that were acquired together.
     lease->renew_earlier_by =
-        lease->certain / 30 / (1 + static_cast<unsigned char>(lease->id.back()) % 16);
+        lease->certain_duration / 30 / (1 + static_cast<unsigned char>(lease->id.back()) % 16);
     const auto now = Time::clock::now();
     if (options.auto_renewal) lease->stop_renewing_at = after(now, options.max_hold);
     try {
       if (renewer_if_needed) renewer_if_needed->track_lease(lease);
     } catch (const std::exception&) {  // out of memory
-      backend.abandon(*lease, memory);
+      backend.abandon(*lease, reused);
       throw;
     }
-    handoffs = 0;
+    handoffs_in_a_row = 0;
     const std::lock_guard guard{mutex};
-    latest = std::move(lease);
+    latest_lease = std::move(lease);
     return now;
   }
   /// Marks the latest acquisition as held, and counts it in the statistics. `holder` is the number
@@ -241,9 +243,9 @@ struct LocalState {
   /// caller must report `acquired` to on_event, and null otherwise.
   [[nodiscard]] LeasePtr mark_held(Time called, Time acquired, bool contended,
                                    std::uint64_t holder) {
-    latest->since.store(acquired, std::memory_order_relaxed);
+    latest_lease->held_since.store(acquired, std::memory_order_relaxed);
     dispatcher->counters().acquired(acquired - called, contended);
-    auto reported = dispatcher->on_event ? latest : nullptr;
+    auto reported = dispatcher->has_on_event ? latest_lease : nullptr;
     holder_thread.store(holder, std::memory_order_relaxed);
     held.store(true, std::memory_order_release);
     return reported;
@@ -267,22 +269,22 @@ struct LocalState {
   /// lock.
   [[nodiscard]] bool hand_off() {
     // Once the gate is open, the next holder owns this lease, and may destroy it.
-    auto& lease = *latest;
+    auto& lease = *latest_lease;
     const auto now = Time::clock::now();
     if (!has_lease_for_handoff(now)) return false;
     const bool was_lost = lease.end_counted.exchange(true, std::memory_order_relaxed);
     const auto held_for = lease.held_for(now);
-    const auto reported = dispatcher->on_event ? latest : nullptr;
-    ++handoffs;
+    const auto reported = dispatcher->has_on_event ? latest_lease : nullptr;
+    ++handoffs_in_a_row;
     is_handoff_pending = true;
     ++threads_in_handoff_;
     // Still inside if no caller entered, or if one entered and has already left.
     const bool is_inside = !gate.leave_unordered();
     const bool is_passed = !is_inside || !std::exchange(is_handoff_pending, false);
     if (is_inside && is_passed) gate.leave();
-    // `latest` may now be a later acquisition that another thread has handed off. Releasing that
-    // one also ends this thread's turn.
-    if (!is_passed) latest->end_counted = was_lost;
+    // `latest_lease` may now be a later acquisition that another thread has handed off. Releasing
+    // that one also ends this thread's turn.
+    if (!is_passed) latest_lease->end_counted = was_lost;
     const bool has_ended = is_passed && !was_lost;
     if (has_ended) dispatcher->counters().ended(Event::Kind::released, held_for);
     finish_handoff();  // from here, the next holder may destroy the lock object, as with std::mutex
@@ -296,11 +298,11 @@ struct LocalState {
   std::optional<Event::Kind> release(const LeasePtr& lease, bool may_block) {
     stop_renewing(*lease);
     try {
-      return backend.release(lease, memory, may_block);
+      return backend.release(lease, reused, may_block);
     } catch (const Failure& failure) {
       throw error_of("unlock", dispatcher->name(), failure);
     } catch (const std::exception&) {  // out of memory
-      backend.abandon(*lease, memory);
+      backend.abandon(*lease, reused);
       throw;
     }
   }
@@ -321,10 +323,10 @@ struct LocalState {
   /// max_hold. Without auto_renewal, the lease must have its whole duration left, or have no
   /// expiry.
   [[nodiscard]] bool has_lease_for_handoff(Time now) const {
-    const auto& lease = *latest;
+    const auto& lease = *latest_lease;
     const bool is_renewed = options.auto_renewal;
     const auto end = lease.expires_at.load(std::memory_order_relaxed);
-    const auto least = is_renewed ? lease.certain / 3 : lease.certain;
+    const auto least = is_renewed ? lease.certain_duration / 3 : lease.certain_duration;
     const bool in_time = end == never || end - now >= least;
     return in_time && !lease.is_lost() && (!is_renewed || now < lease.stop_renewing_at);
   }

@@ -26,7 +26,7 @@ class Maintenance final : public Loop::Job {
 
   /// Schedules the job to run at `time`, unless a run is already scheduled for that time or
   /// earlier. Does nothing if `time` is `never`. Does not start the loop, and does not allocate.
-  void run_by(Time time) noexcept {
+  void schedule_no_later_than(Time time) noexcept {
     const std::lock_guard guard{mutex_};
     if (time >= next_run_) return;
     next_run_ = time;
@@ -34,7 +34,7 @@ class Maintenance final : public Loop::Job {
   }
   /// Schedules the job to run after run_soon_delay (100 ms), unless an earlier run is already
   /// scheduled.
-  void run_soon() noexcept { run_by(Time::clock::now() + run_soon_delay); }
+  void run_soon() noexcept { schedule_no_later_than(Time::clock::now() + run_soon_delay); }
 
   /// Calls the owner's `maintain` function, and schedules the next run for the time that it
   /// returns. If the function throws, schedules a retry within run_soon_delay.
@@ -43,7 +43,7 @@ class Maintenance final : public Loop::Job {
       const std::lock_guard guard{mutex_};
       next_run_ = never;
     }
-    run_by(maintain_());
+    schedule_no_later_than(maintain_());
   } catch (const std::exception&) {  // out of memory
     run_soon();
   }

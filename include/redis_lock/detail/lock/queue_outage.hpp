@@ -22,8 +22,9 @@ namespace redis_lock::detail {
 class QueueOutage {
  public:
   /// Records that the caller at the front has given up now with `failure`, and replaces any earlier
-  /// record. Also computes which of the queued callers have no time left, so that inherit() throws
-  /// a copy of `failure` for them. Records no outage if the process is out of memory.
+  /// record. Also computes which of the queued callers have no time left, so that
+  /// retry_start_or_throw() throws a copy of `failure` for them. Records no outage if the process
+  /// is out of memory.
   ///
   /// `entered` is the time at which the caller reached the front. `retry_for` is how long it was
   /// allowed to retry. `since` is the time from which that allowance was counted, or `never` if it
@@ -44,7 +45,7 @@ class QueueOutage {
 
   /// Copies the outage that `other`, the record of another queue, holds. Does nothing if it has
   /// none.
-  void adopt(const QueueOutage& other) {
+  void copy_from(const QueueOutage& other) {
     if (!other.failure_) return;
     auto failure = other.failure_->unshared();
     *this = other;
@@ -54,13 +55,13 @@ class QueueOutage {
   /// Forgets the outage, because Redis has replied.
   void clear() noexcept { failure_.reset(); }
 
-  /// Returns whether a Failure is recorded, which is so from record() or adopt() until clear().
+  /// Returns whether a Failure is recorded, which is so from record() or copy_from() until clear().
   [[nodiscard]] bool is_recorded() const noexcept { return failure_.has_value(); }
 
   /// Applies the outage to the next caller at the front, whose call began at `called`. Throws the
   /// Failure if that caller has no time left. Otherwise returns the time from which its `retry_for`
   /// counts, or `never` if the outage does not concern it.
-  [[nodiscard]] Time inherit(Time called, milliseconds retry_for) const {
+  [[nodiscard]] Time retry_start_or_throw(Time called, milliseconds retry_for) const {
     if (!failure_ || called > failed_at_ || retry_for > retry_for_) return never;
     if (called <= out_of_time_if_called_by_) throw failure_->unshared();
     return called;

@@ -70,7 +70,7 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
     commands_.clear();
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;
-      const auto expire = std::to_string(lease->requested.count());
+      const auto expire = std::to_string(lease->requested_duration.count());
       add_call(commands_, extend_call(*lease->keys, lease->id, expire));
     }
     return {Step::Action::exchange};

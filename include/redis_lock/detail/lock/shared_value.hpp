@@ -43,7 +43,7 @@ class SharedValue : Pinned {
     }
     /// Keeps a copy of `value`, unless a more recent value is kept already. `value` must reflect
     /// every change that was made to its source before `fresh_as_of`.
-    void share(const std::string& value, Time fresh_as_of) noexcept try {
+    void store_if_newer(const std::string& value, Time fresh_as_of) noexcept try {
       if (fresh_as_of <= fresh_as_of_) return;
       value_ = std::make_shared<const std::string>(value);
       fresh_as_of_ = fresh_as_of;
@@ -113,7 +113,7 @@ class SharedValue : Pinned {
     // Every writer of the source holds the lock, so under the lock the source has not changed.
     const auto fresh_as_of = began_with_lock && holds_lock() ? Time::clock::now() : begun;
     guard.lock();
-    entry.latest_computed.share(value, fresh_as_of);
+    entry.latest_computed.store_if_newer(value, fresh_as_of);
     return value;
   }
 

@@ -120,7 +120,7 @@ class WaitMonitor final : public Loop::Job {
       lease_ends_at_ = left == no_expiry ? never : after(now, left);
       if (lock.running_probe_mode) abort_unless_probed_by_lease_end(now);
       lock.schedule.add_waiter(now, left, lock.waits.front()->uses_min_hold_);
-      monitor_.run_by(lock.schedule.due());
+      monitor_.schedule_no_later_than(lock.schedule.due());
       return true;
     } catch (const std::exception&) {  // no thread, or out of memory
       return false;
@@ -139,8 +139,9 @@ class WaitMonitor final : public Loop::Job {
     /// `never` if the wait is not registered.
     [[nodiscard]] Time trusted_until(Time now) const noexcept override {
       if (!lock_) return never;  // an unmonitored BLPOP is short, and has its own timeout
-      is_overdue_ = now + ProbeSchedule::follow_up_delay < blpop_ends_at_ && deadline_.at() <= now;
-      if (is_overdue_) return now;
+      has_deadline_passed_early_ =
+          now + ProbeSchedule::follow_up_delay < blpop_ends_at_ && deadline_.at() <= now;
+      if (has_deadline_passed_early_) return now;
       const std::lock_guard guard{monitor_.mutex_};
       // A probe that is late because this process was paused proves nothing about the server.
       const auto next = after(std::max(lock_->schedule.due(), now), monitor_.probe_timeout_);
@@ -149,7 +150,9 @@ class WaitMonitor final : public Loop::Job {
     }
 
     /// Returns whether the wait was aborted because the clock of its deadline was set forward.
-    [[nodiscard]] bool is_overdue() const noexcept { return is_overdue_; }
+    [[nodiscard]] bool has_deadline_passed_early() const noexcept {
+      return has_deadline_passed_early_;
+    }
 
    private:
     friend WaitMonitor;
@@ -198,7 +201,7 @@ class WaitMonitor final : public Loop::Job {
     const bool uses_min_hold_;
     /// When the server ends the BLPOP; set if the deadline may move.
     Time blpop_ends_at_ = Time::min();
-    mutable bool is_overdue_ = false;
+    mutable bool has_deadline_passed_early_ = false;
 
     // Written with the monitor's mutex held.
     MonitoredLock* lock_ = nullptr;  // null between end() and begin()
@@ -222,7 +225,7 @@ class WaitMonitor final : public Loop::Job {
   /// Options::min_hold keeps the released lock taken. If the lock is free afterwards, the probe
   /// wakes the first waiter in Redis, which may belong to another Client. Sends nothing earlier,
   /// and does not block.
-  void wake_at(const ProbeTarget& target, Time time) noexcept try {
+  void wake_first_waiter_at(const ProbeTarget& target, Time time) noexcept try {
     loop_.start();
     const std::lock_guard guard{mutex_};
     add_wake_up(target, time);
@@ -244,7 +247,7 @@ class WaitMonitor final : public Loop::Job {
       if (lock.waits.empty() && !lock.schedule.owes_wake_up()) {
         locks_.erase(each);
       } else if (!lock.schedule.is_due(now)) {
-        run_by(lock.schedule.due());
+        schedule_no_later_than(lock.schedule.due());
       } else {
         lock.probed_server = topology_.presumed_server_of(lock.target.slot);
         due[text_of(lock.probed_server)].push_back(&lock);
@@ -371,7 +374,7 @@ class WaitMonitor final : public Loop::Job {
         }
       }
       lock.running_probe_mode.reset();
-      monitor_.run_by(lock.schedule.due());
+      monitor_.schedule_no_later_than(lock.schedule.due());
     }
 
     /// Passes the result of the probe to the lock's schedule and waits. Returns false if the probe
@@ -414,10 +417,11 @@ class WaitMonitor final : public Loop::Job {
   }
 
   /// Schedules a probe of the lock `target` for shortly after `time`, which wakes the first waiter
-  /// if the lock is free. Unlike wake_at(), does not start the loop, and may throw. The caller must
-  /// hold mutex_.
+  /// if the lock is free. Unlike wake_first_waiter_at(), does not start the loop, and may throw.
+  /// The caller must hold mutex_.
   void add_wake_up(const ProbeTarget& target, Time time) {
-    run_by(wake_ups_.emplace(after(time, ProbeSchedule::expiry_margin), target)->first);
+    schedule_no_later_than(
+        wake_ups_.emplace(after(time, ProbeSchedule::expiry_margin), target)->first);
   }
 
   /// Passes the wake-ups that are due to the schedules of their locks, which send them as probes.
@@ -426,11 +430,11 @@ class WaitMonitor final : public Loop::Job {
       find_or_add_lock(wake_ups_.begin()->second, {}, now).schedule.end_min_hold();
       wake_ups_.erase(wake_ups_.begin());
     }
-    if (!wake_ups_.empty()) run_by(wake_ups_.begin()->first);
+    if (!wake_ups_.empty()) schedule_no_later_than(wake_ups_.begin()->first);
   }
 
   /// Makes sure that advance() runs at `time` or earlier.
-  void run_by(Time time) noexcept {
+  void schedule_no_later_than(Time time) noexcept {
     if (time >= next_run_) return;
     next_run_ = time;
     loop_.schedule_at(*this, time);

@@ -107,7 +107,7 @@ class QuorumKeeper final : public Loop::Job {
     for (const auto& each : leases) {
       const auto lease = std::static_pointer_cast<QuorumLease>(each);
       if (lease->quorum.phase() != QuorumState::Phase::held) continue;
-      lease->quorum.start_extension(lease->requested, now);
+      lease->quorum.start_extension(lease->requested_duration, now);
       activate_lease(lease);
     }
   }
@@ -117,7 +117,7 @@ class QuorumKeeper final : public Loop::Job {
     const std::lock_guard guard{mutex_};
     const auto may_be_known = [](const auto& each) {
       const auto& quorum = static_cast<const QuorumLease&>(*each).quorum;
-      return !extension_result(quorum) && !quorum.needs_failed_nodes();
+      return !extension_result(quorum) && !quorum.majority_needs_failed_nodes();
     };
     if (Time::clock::now() < deadline && std::any_of(leases.begin(), leases.end(), may_be_known))
       return false;
@@ -151,7 +151,8 @@ class QuorumKeeper final : public Loop::Job {
     try {
       while (!extension_result(quorum)) {
         const auto lease_end = lease->expires_at.load();
-        if (quorum.needs_failed_nodes()) channels_->throw_unless_worth_retrying(lease.get(), end);
+        if (quorum.majority_needs_failed_nodes())
+          channels_->throw_unless_worth_retrying(lease.get(), end);
         if (Time::clock::now() >= lease_end) throw channels_->no_majority_failure(lease.get());
         step_finished_.wait_until(guard, waitable(lease_end));
       }

@@ -67,7 +67,8 @@ class NodeKey : Pinned {
 /// has a key that counts, and whose lease is certain.** Any two majorities share a node, and a node
 /// has only one key, so there cannot be two holders.
 ///
-/// 1. A key's lease is *certain* for validity(lease) from the time at which the request was sent.
+/// 1. A key's lease is *certain* for minus_clock_drift(lease) from the time at which the request
+///    was sent.
 /// 2. The keys with which the lock was acquired *count*, until a reply shows that they are gone.
 /// 3. A key that is granted later does not count yet. The lock might have been lost, and held by
 ///    another process, before that grant.
@@ -120,7 +121,7 @@ class MajorityRule {
     key.requested_lease_ = request.lease;
     if (request.kind == Kind::extend) {  // an extension can also shorten the lease
       key.certain_until_ =
-          std::min(key.certain_until_, after(request.sent, validity(request.lease)));
+          std::min(key.certain_until_, after(request.sent_at, minus_clock_drift(request.lease)));
     } else if (request.kind != Kind::release) {  // extensions of earlier ids cannot affect a new id
       key.shortest_lease_in_doubt_ = milliseconds::max();
     }
@@ -138,14 +139,14 @@ class MajorityRule {
     }
     if (!key.exists_) key.granted_at_ = now;
     key.exists_ = true;
-    key.is_claim_ = request.kind == Kind::queue;
+    key.is_claim_ = request.kind == Kind::blpop_then_set;
     key.pending_write_ = Kind::none;
-    key.confirmed_at_ = request.sent;
+    key.confirmed_at_ = request.sent_at;
     if (key.is_claim_) {
-      key.certain_until_ = request.sent;  // nothing relies on a claim
+      key.certain_until_ = request.sent_at;  // nothing relies on a claim
     } else if (request.kind != Kind::release) {
       const auto lease = std::min(request.lease, key.shortest_lease_in_doubt_);
-      key.certain_until_ = after(request.sent, validity(lease));
+      key.certain_until_ = after(request.sent_at, minus_clock_drift(lease));
     }
     extend_gapless_hold();
     return true;

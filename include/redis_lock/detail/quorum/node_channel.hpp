@@ -30,7 +30,7 @@ struct QuorumLease : Lease {
   /// after the release has finished.
   [[nodiscard]] Event::Kind release_outcome() noexcept {
     const auto result = quorum.majority_result();
-    if (result && detail::is_lost(*result)) found_lost(reason_of(*result));
+    if (result && detail::is_lost(*result)) record_loss(reason_of(*result));
     return is_lost() ? Event::Kind::lost : Event::Kind::released;
   }
 
@@ -38,13 +38,14 @@ struct QuorumLease : Lease {
   /// releases share one description of the key.
   [[nodiscard]] ReleasePtr make_pending_release(const NodeRequest& request) {
     const auto until = quorum.phase() == QuorumState::Phase::released ? kept_until : Time::min();
-    const auto signal = request.wakes ? std::string_view{signal_expire} : std::string_view{};
+    const auto signal =
+        request.wakes_next_waiter ? std::string_view{signal_expire} : std::string_view{};
     if (!cached_release_target || cached_release_target->id != request.id ||
-        cached_release_target->kept_until != until || !request.wakes)
+        cached_release_target->kept_until != until || !request.wakes_next_waiter)
       cached_release_target = std::make_shared<const ReleaseTarget>(
           ReleaseTarget{keys, request.id, std::string{signal}, until});
     return std::make_unique<PendingRelease>(cached_release_target,
-                                            after(request.sent, request.lease));
+                                            after(request.sent_at, request.lease));
   }
 
   /// The state machine. During an acquisition or a release, only that operation uses it. While the
@@ -141,19 +142,19 @@ class NodeChannel {
   }
   /// Queues `query`, a command that belongs to no lease; its result will be in `query_reply`. Does
   /// nothing if the command is pending or has its reply, or if the node has failed twice. Returns
-  /// whether a reply may still arrive. If `is_hurried` is true, returns whether one is expected
-  /// soon.
+  /// whether a reply may still arrive. If `needs_reply_soon` is true, returns whether one is
+  /// expected soon.
   [[nodiscard]] bool queue_query(const Commands& query, RequestKind kind, Time now,
-                                 bool is_hurried) {
+                                 bool needs_reply_soon) {
     if (requests_.empty() && !query_reply && consecutive_failures_ < 2 &&
         connect(now) == Reachability::open) {
       requests_.push_back({nullptr, {Kind::none, {}, now}, nullptr, kind, &query});
       ++unsent_count_;
     }
-    if (connection_) return !requests_.empty() && !(is_hurried && is_reply_overdue_);
+    if (connection_) return !requests_.empty() && !(needs_reply_soon && is_reply_overdue_);
     if (reconnect_deadline_ == Time::min()) return false;
     return connect_state_ == State::opening ||
-           (!is_hurried && connect_state_ != State::backing_off);
+           (!needs_reply_soon && connect_state_ != State::backing_off);
   }
   /// Discards future replies for `lease`, because another thread uses the lease from now on.
   void ignore_replies_for(const QuorumLeasePtr& lease) noexcept {
@@ -279,7 +280,7 @@ class NodeChannel {
   /// Returns whether the last queued request is a BLPOP, so that the server would delay any further
   /// request on this connection.
   [[nodiscard]] bool is_blocked_in_blpop() const noexcept {
-    return !requests_.empty() && requests_.back().request.kind == Kind::queue;
+    return !requests_.empty() && requests_.back().request.kind == Kind::blpop_then_set;
   }
   /// Returns how long a reply may take before it counts as overdue. The time is derived from the
   /// node's recent round trips, its command_timeout and min_reply_timeout.
@@ -327,7 +328,7 @@ class NodeChannel {
       // Send the script's text: by the time a slow node replies NOSCRIPT, the program may have
       // exited.
       add_call(commands_, pending.release->script_call(), SendScript::as_text);
-    } else if (pending.request.kind == Kind::read) {
+    } else if (pending.request.kind == Kind::read_holder) {
       pending.kind = RequestKind::query_holder;
       commands_.add({"GET", pending.lease->keys->lock}).add({"PTTL", pending.lease->keys->lock});
     } else if (pending.request.kind == Kind::extend) {
@@ -336,8 +337,8 @@ class NodeChannel {
       add_call(commands_, extend_call(*pending.lease->keys, pending.request.id, expire),
                SendScript::as_text);
     } else {
-      pending.kind = pending.request.asks_holder ? RequestKind::query_holder : RequestKind::vote;
-      if (pending.request.kind == Kind::queue) add_blpop(pending);
+      pending.kind = pending.request.reads_holder ? RequestKind::query_holder : RequestKind::vote;
+      if (pending.request.kind == Kind::blpop_then_set) add_blpop(pending);
       const auto& keys = *pending.lease->keys;
       const auto expire = std::to_string(pending.request.lease.count());
       commands_.add({"SET", keys.lock, pending.request.id, "NX", "PX", expire});
@@ -345,14 +346,14 @@ class NodeChannel {
       // release script is called without an id, which can match no holder.
       if (!connection_->capabilities().runs_scripts)
         commands_.add({"eval", release_script.text, "2", keys.lock, keys.signal});
-      if (pending.request.asks_holder) commands_.add({"GET", keys.lock}).add({"PTTL", keys.lock});
+      if (pending.request.reads_holder) commands_.add({"GET", keys.lock}).add({"PTTL", keys.lock});
     }
     pending.expected_replies = commands_.size() - before;
     if (replies_.size() < pending.expected_replies) replies_.resize(pending.expected_replies);
   }
-  /// Appends the probe and the BLPOP that precede the SET of a Kind::queue request, and starts the
-  /// timers in blpop_timers_. Raises `asked.request.blpop_timeout` to the longest time that the
-  /// server may block.
+  /// Appends the probe and the BLPOP that precede the SET of a Kind::blpop_then_set request, and
+  /// starts the timers in blpop_timers_. Raises `asked.request.blpop_timeout` to the longest time
+  /// that the server may block.
   void add_blpop(PendingRequest& pending) {
     const auto& keys = *pending.lease->keys;
     const bool whole_seconds = connection_->capabilities().whole_seconds;
@@ -366,8 +367,8 @@ class NodeChannel {
     pending.kind = RequestKind::wait;
     connection_->mark_waiting(true);
     wait += blocking_slack(whole_seconds);
-    blpop_timers_.nudge = {after(pending.request.sent, wait + milliseconds{1})};
-    blpop_timers_.keep_alive_at = pending.request.sent + keep_alive_interval;
+    blpop_timers_.nudge = {after(pending.request.sent_at, wait + milliseconds{1})};
+    blpop_timers_.keep_alive_at = pending.request.sent_at + keep_alive_interval;
   }
 
   /// Returns a request that NodeHealth records as `kind`. Another caller may use the connection
@@ -382,8 +383,8 @@ class NodeChannel {
   /// PTTL follow them. Otherwise the next successful read would clear the failure of a node that
   /// refuses only writes or scripts.
   void send(PendingRequest& pending, std::string_view bytes) {
-    const auto sent = pending.request.sent;
-    if (pending.request.kind == Kind::take && pending.request.asks_holder) {
+    const auto sent = pending.request.sent_at;
+    if (pending.request.kind == Kind::set && pending.request.reads_holder) {
       pending.first_reply_number =
           connection_->send({}, pending.expected_replies - holder_reply_count, sent,
                             make_sent_request(RequestKind::vote));
@@ -405,7 +406,7 @@ class NodeChannel {
       blpop_timers_ = {never};
       connection_->mark_waiting(false);
     } else {
-      health.round_trips.add(now - done.request.sent);
+      health.round_trips.add(now - done.request.sent_at);
     }
     if (!requests_.empty()) reply_timeout_ = reply_timeout();
     is_reply_overdue_ = has_timed_out_ = false;
@@ -438,7 +439,7 @@ class NodeChannel {
     }
     if (done.kind == RequestKind::extend) return {script_result_of(*next)};
     if (done.kind == RequestKind::release) return {script_result_of(*next, "the release script")};
-    if (done.request.kind == Kind::read) return parse_holder(next[0], next[1]);
+    if (done.request.kind == Kind::read_holder) return parse_holder(next[0], next[1]);
     const Reply* refusal = nullptr;  // the error reply to the probe or the BLPOP
     if (done.kind == RequestKind::wait) {
       if (next->is_error()) refusal = &*next;
@@ -455,7 +456,7 @@ class NodeChannel {
     connection_->capabilities().runs_scripts = true;
     if (next->is_ok()) return {ScriptResult::ok};
     if (refusal) throw failure_of(*refusal);
-    if (!done.request.asks_holder) return {ScriptResult::other_holder};
+    if (!done.request.reads_holder) return {ScriptResult::other_holder};
     return parse_holder(replies_[done.expected_replies - holder_reply_count],
                         replies_[done.expected_replies - 1]);
   }
@@ -471,7 +472,7 @@ class NodeChannel {
   /// that is when its reply becomes overdue. If true, that is when the request fails.
   [[nodiscard]] Time oldest_request_deadline(bool is_overdue) const {
     const auto& request = requests_.front().request;
-    return after(request.sent,
+    return after(request.sent_at,
                  request.blpop_timeout +
                      std::max(reply_timeout_, is_overdue ? min_request_timeout_ : reply_timeout_));
   }

@@ -57,27 +57,27 @@ class AcquisitionId {
 struct NodeRequest {
   enum class Kind : unsigned char {
     none,
-    read,    // GET and PTTL
-    take,    // SET NX PX
-    queue,   // BLPOP, then SET NX PX for a claim
-    extend,  // also finds out whether the key is still there
+    read_holder,     // GET and PTTL
+    set,             // SET NX PX
+    blpop_then_set,  // BLPOP, then SET NX PX for a claim
+    extend,          // also finds out whether the key is still there
     release
   };
   Kind kind = Kind::none;
   std::string id{};
-  Time sent{};
+  Time sent_at{};
   /// The lease to request. For a release, it is the lease that was last requested for the id.
   milliseconds lease{};
-  /// The timeout of the BLPOP of Kind::queue.
+  /// The timeout of the BLPOP of Kind::blpop_then_set.
   milliseconds blpop_timeout{};
   /// Whether a GET and a PTTL follow the SET, to identify the holder if the SET fails.
-  bool asks_holder = true;
-  bool wakes = true;  // false for a release that must not wake the next waiter
+  bool reads_holder = true;
+  bool wakes_next_waiter = true;  // false for a release that must not wake the next waiter
 };
 
 /// The parsed reply to a NodeRequest.
 struct NodeAnswer {
-  /// The result. For `take` and `queue`, it is `ok` if the node has granted the key, and
+  /// The result. For `set` and `blpop_then_set`, it is `ok` if the node has granted the key, and
   /// other_holder if not.
   ScriptResult result = ScriptResult::gone;
   std::string holder{};  // the other id on the node; empty if there is none, or if it was not read

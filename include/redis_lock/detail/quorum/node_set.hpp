@@ -107,7 +107,7 @@ class NodeSet : Pinned {
   /// Schedules the background work that an operation leaves: sending pending releases, reading
   /// pending replies, and maintaining idle connections.
   void schedule_maintenance(QuorumChannels& channels) const noexcept {
-    for (const auto& client : clients_) client->maintain_later();
+    for (const auto& client : clients_) client->ensure_sending_releases();
     bool needs_maintenance = false;
     for (auto& channel : channels)
       needs_maintenance = std::exchange(channel.needs_maintenance, false) || needs_maintenance;
@@ -115,7 +115,7 @@ class NodeSet : Pinned {
       if (needs_maintenance) process_->loop->start();
     } catch (const std::exception&) {  // no thread: the connections' next user does the work
     }
-    process_->maintenance->run_by(
+    process_->maintenance->schedule_no_later_than(
         after(Time::clock::now(), needs_maintenance ? maintenance_delay : default_idle_timeout));
   }
 

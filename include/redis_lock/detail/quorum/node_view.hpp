@@ -33,7 +33,7 @@ struct NodeView {
   /// An id that must be released.
   struct AbandonedId {
     std::string id;
-    bool wakes;  // whether its release wakes the next waiter
+    bool wakes_next_waiter;  // whether its release wakes the next waiter
   };
 
   /// The bounds of the back-off between requests to one node.
@@ -58,11 +58,11 @@ struct NodeView {
   }
   [[nodiscard]] bool is_write_pending() const noexcept { return key.pending_write() != Kind::none; }
   [[nodiscard]] bool is_blpop_pending() const noexcept {
-    return key.pending_write() == Kind::queue;
+    return key.pending_write() == Kind::blpop_then_set;
   }
   /// Returns whether a SET is in flight, so that the node may grant the key or may have granted it.
   [[nodiscard]] bool is_set_pending() const noexcept {
-    return key.pending_write() == Kind::take || is_blpop_pending();
+    return key.pending_write() == Kind::set || is_blpop_pending();
   }
   /// Returns the time until which to wait for a reply that cannot change the result, so that an
   /// operation reaches all nearby nodes. Returns Time::min() if the reply is not worth waiting for.

@@ -78,12 +78,13 @@ class QuorumChannels : Pinned {
     const auto due = queue_due_requests(lease, now);
     const auto& quorum = lease->quorum;
     if (!lease->is_lost() && !quorum.majority_result()) {
-      if (quorum.needs_failed_nodes())
+      if (quorum.majority_needs_failed_nodes())
         throw_unless_worth_retrying(lease.get(), lease->release_reply_deadline);
       return due;
     }
-    const auto until = std::max(lease->is_lost() ? Time::min() : quorum.awaits_first_key_until(),
-                                awaits_connections_until(*lease, now));
+    const auto until =
+        std::max(lease->is_lost() ? Time::min() : quorum.release_awaits_first_node_until(),
+                 awaits_connections_until(*lease, now));
     if (now < until) return std::min(due, until);
     queue_releases(lease);
     return std::nullopt;

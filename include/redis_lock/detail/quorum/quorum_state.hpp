@@ -114,7 +114,7 @@ class QuorumState : Pinned {
   void on_reply(std::size_t i, const NodeRequest& request, const NodeAnswer& answer, Time now) {
     auto& node = nodes_[i];
     node.is_overdue = false;
-    if (request.kind == Kind::read) return waiter_.on_read_reply(node, request, answer, now);
+    if (request.kind == Kind::read_holder) return waiter_.on_read_reply(node, request, answer, now);
     const bool is_release = request.kind == Kind::release;
     const bool had_key = node.key.exists();
     const bool has_found_key =
@@ -144,12 +144,13 @@ class QuorumState : Pinned {
   /// will come, and the request may have run or may still run.
   void on_failure(std::size_t i, const NodeRequest& request, bool is_refusal, Time now) {
     auto& node = nodes_[i];
-    if (request.kind == Kind::read) {
+    if (request.kind == Kind::read_holder) {
       if (!waiter_.awaits_read(node, request)) return;
       node.read_state = NodeView::ReadState::due;
     } else {
       if (!node.key.awaits_reply_to(request)) return;
-      if (request.kind == Kind::queue) waiter_.on_blpop_failure(node, request, is_refusal, now);
+      if (request.kind == Kind::blpop_then_set)
+        waiter_.on_blpop_failure(node, request, is_refusal, now);
       is_refusal ? rule_.on_refused(i) : abandon_pending_write(i);
       node.other_id.clear();
     }
@@ -204,14 +205,14 @@ class QuorumState : Pinned {
   [[nodiscard]] NodeRequest take_request(std::size_t i, Time now) {
     auto& node = nodes_[i];
     if (!node.ids_to_release.empty()) {
-      auto [abandoned, wakes] = std::move(node.ids_to_release.back());
+      auto [abandoned, wakes_next_waiter] = std::move(node.ids_to_release.back());
       node.ids_to_release.pop_back();
       const auto lease = node.key.requested_lease();
-      return {Kind::release, std::move(abandoned), now, lease, {}, false, wakes};
+      return {Kind::release, std::move(abandoned), now, lease, {}, false, wakes_next_waiter};
     }
     if (phase_ == Phase::acquiring && waiter_.is_reading(i)) {
       node.read_state = NodeView::ReadState::sent;
-      return {Kind::read, id(), now};
+      return {Kind::read_holder, id(), now};
     }
     auto request = make_write_request(i, now);
     rule_.on_sent(i, request);
@@ -257,7 +258,7 @@ class QuorumState : Pinned {
   }
   /// Returns whether the latest start_extension() or start_release() can be confirmed by a majority
   /// of the keys only by retrying nodes that have failed.
-  [[nodiscard]] bool needs_failed_nodes() const {
+  [[nodiscard]] bool majority_needs_failed_nodes() const {
     return !is_majority([this](const NodeView& node) {
       const bool may_reply = node.is_write_pending() || (node.reachability != Reachability::down &&
                                                          node.backoff <= NodeView::min_backoff);
@@ -272,7 +273,7 @@ class QuorumState : Pinned {
   /// Returns the time until which a release waits for the reply of the first node that has the key,
   /// provided that the node is near. If this thread then locks again, the first waiter on that node
   /// is served before it.
-  [[nodiscard]] Time awaits_first_key_until() const {
+  [[nodiscard]] Time release_awaits_first_node_until() const {
     const auto has_key = [](const NodeView& node) { return node.key.exists(); };
     const auto first = std::find_if(nodes_.begin(), nodes_.end(), has_key);
     return first == nodes_.end() ? Time::min()
@@ -320,7 +321,7 @@ class QuorumState : Pinned {
   void release_everywhere_if_stalled(Time now) {
     if (releases_everywhere_ || majority_result()) return;
     const auto widen_at = operation_began_at_ + timing::longest_hand_off;
-    releases_everywhere_ = now >= widen_at || needs_failed_nodes();
+    releases_everywhere_ = now >= widen_at || majority_needs_failed_nodes();
     if (!releases_everywhere_) next_advance_at_ = widen_at;
   }
 
@@ -330,13 +331,13 @@ class QuorumState : Pinned {
       return {Kind::release, key.exists() ? key.id() : id(), now, key.requested_lease()};
     const bool is_held = phase_ == Phase::held;
     const auto lease = is_held ? lease_to_request_while_held(nodes_[i], now) : lease_;
-    const bool asks_holder = is_held || waiter_.was_contended();
-    if (key.exists()) return {Kind::extend, key.id(), now, lease, {}, asks_holder};
+    const bool reads_holder = is_held || waiter_.was_contended();
+    if (key.exists()) return {Kind::extend, key.id(), now, lease, {}, reads_holder};
     auto set_id = id_.id_for_next_set(key.id());
     if (!waiter_.is_blpop_due(i))
-      return {Kind::take, std::move(set_id), now, lease, {}, asks_holder};
+      return {Kind::set, std::move(set_id), now, lease, {}, reads_holder};
     const auto timeout = waiter_.blpop_timeout(now);
-    return {Kind::queue, std::move(set_id), now, timing::claim, timeout, asks_holder};
+    return {Kind::blpop_then_set, std::move(set_id), now, timing::claim, timeout, reads_holder};
   }
   /// Stops waiting for the reply to the pending request of node `i`, which may have run or may
   /// still run. A SET is undone by releasing its id.

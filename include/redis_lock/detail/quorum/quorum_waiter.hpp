@@ -131,7 +131,7 @@ class QuorumWaiter {
   }
   /// Call it after the MajorityRule has applied the reply.
   void on_write_reply(NodeView& node, const NodeRequest& request, Time now) {
-    if (request.kind == Kind::queue) on_blpop_ended(request, now);
+    if (request.kind == Kind::blpop_then_set) on_blpop_ended(request, now);
     if (!node.key.exists()) {
       is_contended_ = true;
     } else if (!node.key.is_claim()) {
@@ -351,7 +351,7 @@ class QuorumWaiter {
   void on_blpop_ended(const NodeRequest& wait, Time now) {
     has_blpop_ended_ = true;
     instant_wakeups_in_a_row_ =
-        now - wait.sent > NodeView::min_backoff ? 0 : instant_wakeups_in_a_row_ + 1;
+        now - wait.sent_at > NodeView::min_backoff ? 0 : instant_wakeups_in_a_row_ + 1;
   }
   /// Votes if a claim was granted. Otherwise reads the nodes again, or gives up if the deadline has
   /// passed.
@@ -476,8 +476,7 @@ class QuorumWaiter {
       } else if (!is_undecided(node, now)) {
         ++tally.granted_or_free;
       }
-      if (!is_undecided(node, now) && !node.must_retry_set &&
-          node.key.pending_write() != Kind::take)
+      if (!is_undecided(node, now) && !node.must_retry_set && node.key.pending_write() != Kind::set)
         continue;
       if (node.is_expected_soon()) {
         ++tally.replying_soon;
