@@ -2,7 +2,6 @@
 
 #include <optional>
 #include <string_view>
-#include <type_traits>
 #include <utility>
 
 #include <redis_lock/detail/base/deadline.hpp>
@@ -87,7 +86,6 @@ struct AcquisitionDriver {
     return acquisition.on_pause_end(Clock::now(), link.cancelled());
   }
 
-  /// Returns the commands to send for the current `exchange` step.
   [[nodiscard]] const Commands& commands() const noexcept { return acquisition.commands(); }
   /// Handles a Failure of the connection. Returns nothing if the acquisition was already giving up.
   /// Otherwise rethrows the Failure, so it must be called from the catch block.

@@ -70,7 +70,6 @@ class LockKeys {
     }
   }
 
-  /// Returns the `key_prefix` that was passed to the constructor.
   [[nodiscard]] const std::string& prefix() const noexcept { return prefix_; }
 
   /// Returns the key prefixes to scan for: the key of every lock that this filter accepts begins

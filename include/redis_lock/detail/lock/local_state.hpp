@@ -124,12 +124,10 @@ struct LocalState {
            holder_thread.load(std::memory_order_relaxed) == this_thread.number();
   }
 
-  /// Returns whether the lock was acquired by a blocking call, and not by an asynchronous wait.
   [[nodiscard]] bool is_held_by_blocking_call() const noexcept {
     return holder_thread.load(std::memory_order_relaxed) != 0;
   }
 
-  /// Returns whether another thread has acquired the lock, and has not ended.
   [[nodiscard]] bool is_held_by_other_live_thread() {
     const std::lock_guard guard{mutex};
     return held && is_held_by_blocking_call() && !is_held_by_this_thread() &&

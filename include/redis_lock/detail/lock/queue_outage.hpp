@@ -55,7 +55,6 @@ class QueueOutage {
   /// Forgets the outage, because Redis has replied.
   void clear() noexcept { failure_.reset(); }
 
-  /// Returns whether a Failure is recorded, which is so from record() or copy_from() until clear().
   [[nodiscard]] bool is_recorded() const noexcept { return failure_.has_value(); }
 
   /// Applies the outage to the next caller at the front, whose call began at `called`. Throws the

@@ -1,5 +1,7 @@
 #pragma once
 
+// The WaitMonitor, which probes locks on behalf of their blocked waiters.
+
 #include <algorithm>
 #include <array>
 #include <cstddef>
@@ -405,7 +407,6 @@ class WaitMonitor final : public Loop::Job {
 
   // The functions below need mutex_.
 
-  /// Returns the record of a lock, which is created if there is none.
   [[nodiscard]] MonitoredLock& find_or_add_lock(const ProbeTarget& target,
                                                 std::string_view awaited_value_key, Time now) {
     // Semaphores of one name may differ in their permits, and so in what counts as free.
@@ -433,7 +434,6 @@ class WaitMonitor final : public Loop::Job {
     if (!wake_ups_.empty()) schedule_no_later_than(wake_ups_.begin()->first);
   }
 
-  /// Makes sure that advance() runs at `time` or earlier.
   void schedule_no_later_than(Time time) noexcept {
     if (time >= next_run_) return;
     next_run_ = time;

@@ -4,7 +4,6 @@
 
 #include <algorithm>
 #include <atomic>
-#include <cstddef>
 #include <exception>
 #include <functional>
 #include <memory>
@@ -244,7 +243,6 @@ class Node : Pinned {
   /// longer needed.
   void send_release_later(ReleasePtr release) { outbox_.send_later(std::move(release)); }
 
-  /// Returns the address and the connection settings of this node's server.
   [[nodiscard]] const Endpoint& endpoint() const noexcept { return endpoint_; }
 
   /// Returns the server's recent failures and round-trip times. Does no I/O.

@@ -162,7 +162,6 @@ class NodeChannel {
       each.is_result_wanted = each.is_result_wanted && each.lease != lease;
   }
 
-  /// Returns whether queue_next_request() has queued requests that send() has not sent yet.
   [[nodiscard]] bool has_unsent() const noexcept { return unsent_count_ > 0; }
   /// Sends the queued requests in one write. Returns the time at which to call receive() if no
   /// reply arrives.
@@ -493,7 +492,6 @@ class NodeChannel {
       if (each.is_result_wanted) each.lease->quorum.on_overdue(node_index_);
     }
   }
-  /// Fails all pending requests, and closes the connection.
   void fail_and_disconnect(const Failure& why) {
     fail_pending_requests(why);
     node.close_failed_connection(std::move(connection_), why);

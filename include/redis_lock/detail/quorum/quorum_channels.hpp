@@ -33,10 +33,8 @@ class QuorumChannels : Pinned {
       channels_.emplace_back(*node, channels_.size(), min_request_timeout, wake);
   }
 
-  /// Returns an iterator to the channel of the first node. The channels are in the order of the
-  /// nodes.
+  /// The channels are in the order of the nodes.
   [[nodiscard]] std::vector<NodeChannel>::iterator begin() noexcept { return channels_.begin(); }
-  /// Returns the past-the-end iterator of the channels.
   [[nodiscard]] std::vector<NodeChannel>::iterator end() noexcept { return channels_.end(); }
 
   /// Advances the state of `lease`, and queues the requests that are due, obtaining connections as
