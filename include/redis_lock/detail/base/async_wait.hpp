@@ -78,18 +78,20 @@ class ReentrantCallGuard : Pinned {
   /// Cancellation. If `given` is null, the guard provides one. If the lock object is already being
   /// destroyed, cancels the call immediately.
   ReentrantCallGuard(std::shared_ptr<WaitList> waits, Cancellation* given)
-      : waits_(std::move(waits)), member_(std::make_shared<Member>()) {
-    member_->cancellation = given ? given : &own_;
-    if (!waits_->add(member_)) cancellation()->request();
+      : waits_(std::move(waits)), wait_list_entry_(std::make_shared<Member>()) {
+    wait_list_entry_->cancellation = given ? given : &fallback_cancellation_;
+    if (!waits_->add(wait_list_entry_)) cancellation()->request();
   }
   ~ReentrantCallGuard() {
-    waits_->remove(*member_);
-    const std::lock_guard guard{member_->mutex};
-    member_->cancellation = nullptr;
+    waits_->remove(*wait_list_entry_);
+    const std::lock_guard guard{wait_list_entry_->mutex};
+    wait_list_entry_->cancellation = nullptr;
   }
 
   /// Returns the Cancellation that the blocking call must observe. Never null.
-  [[nodiscard]] Cancellation* cancellation() const noexcept { return member_->cancellation; }
+  [[nodiscard]] Cancellation* cancellation() const noexcept {
+    return wait_list_entry_->cancellation;
+  }
   /// Returns whether the destruction of the lock object has begun. If so, the object may already be
   /// gone.
   [[nodiscard]] bool is_closed() const noexcept { return waits_->has_ended(); }
@@ -107,9 +109,9 @@ class ReentrantCallGuard : Pinned {
     Cancellation* cancellation = nullptr;
   };
 
-  Cancellation own_;
+  Cancellation fallback_cancellation_;
   const std::shared_ptr<WaitList> waits_;
-  const std::shared_ptr<Member> member_;
+  const std::shared_ptr<Member> wait_list_entry_;
 };
 
 /// The result of an asynchronous wait: the lock was acquired, an error occurred, or the wait was
@@ -146,21 +148,21 @@ class CompletionScope : Pinned {
  public:
   /// Takes the outcome of the wait `from`, if it has one, and stores it in `outcome`.
   explicit CompletionScope(PendingAcquisition& from) noexcept
-      : outcome(from.take_outcome()), from_(from) {}
+      : outcome(from.take_outcome()), acquisition_(from) {}
   ~CompletionScope() {
-    if (outcome) from_.on_outcome_delivered();
+    if (outcome) acquisition_.on_outcome_delivered();
   }
 
   /// Records that the application's callback is about to run. Call it immediately before the
   /// callback.
-  void on_callback_starting() const noexcept { from_.on_callback_starting(); }
+  void on_callback_starting() const noexcept { acquisition_.on_callback_starting(); }
 
   /// The outcome of the wait. If it is empty, there is none yet, and the receiver will be called
   /// again.
   const std::optional<WaitOutcome> outcome;
 
  private:
-  PendingAcquisition& from_;
+  PendingAcquisition& acquisition_;
 };
 
 /// Interface of the object that is notified when the outcome of an asynchronous wait is ready.

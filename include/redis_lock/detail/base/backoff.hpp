@@ -24,12 +24,12 @@ namespace redis_lock::detail {
 class Backoff {
  public:
   Backoff(milliseconds first = milliseconds{5}, milliseconds last = milliseconds{500})
-      : pause_(first), longest_(last) {}
+      : next_pause_(first), max_pause_(last) {}
 
   /// Returns the pause before the next attempt, shortened by jitter. Doubles the following pause,
   /// up to the limit. Does not sleep.
   [[nodiscard]] milliseconds next() {
-    const auto longest_pause = std::exchange(pause_, std::min(pause_ * 2, longest_));
+    const auto longest_pause = std::exchange(next_pause_, std::min(next_pause_ * 2, max_pause_));
     const auto now = static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count());
     const auto cut = mix(now) % static_cast<std::uint64_t>(longest_pause.count() / 2 + 1);
     return longest_pause - milliseconds{cut};
@@ -37,7 +37,7 @@ class Backoff {
 
  private:
   /// The next pause before jitter, and the upper limit of a pause.
-  milliseconds pause_, longest_;
+  milliseconds next_pause_, max_pause_;
 };
 
 /// How far one attempt of an operation got before it failed.

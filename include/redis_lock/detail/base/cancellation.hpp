@@ -32,9 +32,9 @@ class Cancellation {
     requested_.store(true, std::memory_order_release);
     if (wakeup_fd_) wakeup_fd_->send();
     wake_.notify_all();
-    if (!woken_) return;
-    const std::lock_guard other{woken_->mutex};
-    woken_->wake.notify_all();
+    if (!subscription_) return;
+    const std::lock_guard other{subscription_->mutex};
+    subscription_->wake.notify_all();
   }
 
   /// Scope guard that makes request() also notify the caller's own condition variable. Construct
@@ -42,10 +42,10 @@ class Cancellation {
   /// time. If `by` is null, the wait cannot be cancelled.
   struct Subscription : Pinned {
     Subscription(Cancellation* by, std::mutex& its_mutex, std::condition_variable& its_wake)
-        : mutex(its_mutex), wake(its_wake), by_(by) {
-      set(this);
+        : mutex(its_mutex), wake(its_wake), cancellation_(by) {
+      set_subscription(this);
     }
-    ~Subscription() { set(nullptr); }
+    ~Subscription() { set_subscription(nullptr); }
 
     /// Returns false immediately if cancellation has been requested or `deadline` has passed.
     /// Otherwise waits until notified, but not beyond the deadline or `check_at`, and returns true.
@@ -53,7 +53,9 @@ class Cancellation {
     [[nodiscard]] bool wait(std::unique_lock<std::mutex>& guard, const Deadline& deadline,
                             Time check_at = never) const {
       const auto end = deadline.next_check();
-      if ((end != never && Time::clock::now() >= end) || (by_ && by_->requested())) return false;
+      if ((end != never && Time::clock::now() >= end) ||
+          (cancellation_ && cancellation_->requested()))
+        return false;
       wait_until(wake, guard, std::min(check_at, end));
       return true;
     }
@@ -62,13 +64,13 @@ class Cancellation {
     std::condition_variable& wake;
 
    private:
-    /// Makes `woken` the Subscription that request() notifies. If it is null, none is notified.
-    void set(Subscription* woken) {
-      if (!by_) return;
-      const std::lock_guard guard{by_->mutex_};
-      by_->woken_ = woken;
+    /// Makes `subscription` the Subscription that request() notifies. If it is null, none is notified.
+    void set_subscription(Subscription* subscription) {
+      if (!cancellation_) return;
+      const std::lock_guard guard{cancellation_->mutex_};
+      cancellation_->subscription_ = subscription;
     }
-    Cancellation* const by_;
+    Cancellation* const cancellation_;
   };
 
   /// Returns a descriptor for poll() that becomes readable when cancellation is requested. Returns
@@ -95,7 +97,7 @@ class Cancellation {
   /// Created by the first call of descriptor(). Guarded by mutex_.
   std::optional<system::WakeupFd> wakeup_fd_;
   /// The current Subscription, or null. Guarded by mutex_.
-  Subscription* woken_ = nullptr;
+  Subscription* subscription_ = nullptr;
 };
 
 /// Sleeps until `time`. If `cancellation` is not null, a request on it ends the sleep early.

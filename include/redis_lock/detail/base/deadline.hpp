@@ -111,7 +111,7 @@ class Deadline {
   static constexpr milliseconds longest_trust{1000};
 
   /// Makes a fixed deadline at `time` on the library's clock. `never` means no deadline.
-  Deadline(Time time) : time_(time) {}
+  Deadline(Time time) : fixed_time_(time) {}
   /// Makes a deadline on another clock. `read_time` returns the current estimate of the deadline,
   /// and must outlive this object. Set `may_move` if that clock can be set.
   Deadline(const std::function<Time()>& read_time, bool may_move)
@@ -120,7 +120,7 @@ class Deadline {
   /// Returns whether the deadline is on a clock that can be set, such as the system clock.
   [[nodiscard]] bool may_move() const noexcept { return may_move_; }
   /// Returns the current estimate of the deadline on the library's clock.
-  [[nodiscard]] Time at() const { return read_time_ ? (*read_time_)() : time_; }
+  [[nodiscard]] Time at() const { return read_time_ ? (*read_time_)() : fixed_time_; }
   /// Returns the time until which a wait may block before it checks the deadline again. This is the
   /// deadline itself, but at most longest_trust from now if the deadline may move.
   [[nodiscard]] Time next_check() const {
@@ -128,7 +128,7 @@ class Deadline {
   }
 
  private:
-  Time time_{};
+  Time fixed_time_{};
   const std::function<Time()>* read_time_ = nullptr;
   bool may_move_ = false;
 };

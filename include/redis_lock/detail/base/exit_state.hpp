@@ -27,25 +27,28 @@ namespace redis_lock::detail {
 class ExitState {
  public:
   /// Returns whether the calling thread is running exit().
-  [[nodiscard]] static bool is_exiting_thread() noexcept { return thread_ == this_thread_number(); }
+  [[nodiscard]] static bool is_exiting_thread() noexcept {
+    return exiting_thread_ == this_thread_number();
+  }
   /// Returns whether the calling thread may be running exit(). Also true for any thread that is
   /// destroying its thread_local variables, which cannot be distinguished from exit(): see
-  /// notice().
+  /// detect_exit_on_this_thread().
   [[nodiscard]] static bool may_be_exiting_thread() noexcept {
     return is_exiting_thread() || thread_state() == ThreadState::ending;
   }
   /// Returns whether any thread is running exit().
-  [[nodiscard]] static bool is_under_way() noexcept { return thread_ != 0; }
+  [[nodiscard]] static bool is_under_way() noexcept { return exiting_thread_ != 0; }
   /// Returns whether a thread other than the caller is running exit().
   [[nodiscard]] static bool has_begun() noexcept { return is_under_way() && !is_exiting_thread(); }
 
   /// If another thread is running exit(), returns the time before which the caller must not try to
   /// acquire a lock, so that the process can end first. Otherwise returns Time::min(). The delay is
-  /// short (usual_time), because a static destructor may be waiting for the caller.
+  /// short (acquire_pause), because a static destructor may be waiting for the caller.
   [[nodiscard]] static Time passed_at() {
-    notice();
-    if (!is_registered_ && !is_registered_.exchange(true)) system::ExitFunctions::add(begin);
-    return has_begun() ? passed_at_.load() : Time::min();
+    detect_exit_on_this_thread();
+    if (!is_exit_handler_registered_ && !is_exit_handler_registered_.exchange(true))
+      system::ExitFunctions::add(on_exit_started);
+    return has_begun() ? acquire_pause_end_.load() : Time::min();
   }
   /// Sleeps until passed_at(), so that an exit() on another thread can finish. Throws Failure if
   /// `cancellation` is requested meanwhile, or if the lock object of the thread's AcquireScope is
@@ -57,20 +60,22 @@ class ExitState {
     const auto time = passed_at();
     if (time == Time::min()) return;
     while (Time::clock::now() < time) {
-      const auto* const is_closed = AcquireScope::mark();
+      const auto* const is_closed = AcquireScope::closed_flag();
       if ((is_closed && *is_closed) || (cancellation && cancellation->requested()))
         throw Failure{errc::connection_failed, "the program is ending"};
       std::this_thread::sleep_for(milliseconds{1});
     }
   }
 
-  /// Returns true until count_timeout() has been called most_timeouts times during this exit().
+  /// Returns true until count_timeout() has been called max_wait_timeouts times during this exit().
   /// Does not wait. While the result is true, the destructor of a lock object that another thread
   /// holds waits a moment for that thread to unlock. Without the limit, each lock of a large
   /// MultiLock, or each reader, would delay exit() further.
-  [[nodiscard]] static bool waits_for_holders() noexcept { return timeouts_ < most_timeouts; }
+  [[nodiscard]] static bool waits_for_holders() noexcept {
+    return wait_timeout_count_ < max_wait_timeouts;
+  }
   /// Records that exit() has waited for another thread until the timeout.
-  static void count_timeout() noexcept { ++timeouts_; }
+  static void count_timeout() noexcept { ++wait_timeout_count_; }
 
   /// A guard for the whole work of a library thread that calls the application. If the application
   /// calls exit() there, the library knows it before any static object is destroyed.
@@ -80,7 +85,7 @@ class ExitState {
   /// is the same as exit(), so it would not stop the thread.
   struct LibraryThread : Pinned {
     LibraryThread() noexcept {
-      notice();
+      detect_exit_on_this_thread();
       thread_state() = ThreadState::in_library_work;
     }
     ~LibraryThread() { thread_state() = ThreadState::running; }
@@ -92,11 +97,11 @@ class ExitState {
     /// Returns whether the calling thread runs exit(), and the object is older than that call. A
     /// younger object, such as a local variable of a static destructor, is destroyed as usual.
     [[nodiscard]] bool is_exiting() const noexcept {
-      return is_exiting_thread() && !is_made_by_exit_;
+      return is_exiting_thread() && !was_created_during_exit_;
     }
 
    private:
-    const bool is_made_by_exit_ = is_exiting_thread();
+    const bool was_created_during_exit_ = is_exiting_thread();
   };
 
   /// Scope guard that marks the calling thread as acquiring a lock in Redis. `is_closed` becomes
@@ -107,18 +112,20 @@ class ExitState {
   /// may destroy the lock object, if that object is static. `is_closed` then ends the sleep, so
   /// that the thread can undo what it has begun in Redis.
   struct AcquireScope : Pinned {
-    explicit AcquireScope(const std::atomic<bool>& is_closed) noexcept { mark() = &is_closed; }
-    ~AcquireScope() { mark() = nullptr; }
+    explicit AcquireScope(const std::atomic<bool>& is_closed) noexcept {
+      closed_flag() = &is_closed;
+    }
+    ~AcquireScope() { closed_flag() = nullptr; }
     /// Returns the `is_closed` flag of the calling thread's scope, or null outside a scope.
-    [[nodiscard]] static const std::atomic<bool>*& mark() noexcept {
+    [[nodiscard]] static const std::atomic<bool>*& closed_flag() noexcept {
       return ForkSafeThreadLocal<AcquireScope, const std::atomic<bool>*>::get();
     }
   };
 
  private:
   /// How long other threads delay their acquisitions, counted from the start of exit().
-  static constexpr milliseconds usual_time{500};
-  static constexpr int most_timeouts = 5;
+  static constexpr milliseconds acquire_pause{500};
+  static constexpr int max_wait_timeouts = 5;
 
   enum class ThreadState : unsigned char {
     running,
@@ -129,41 +136,43 @@ class ExitState {
     return ForkSafeThreadLocal<ExitState, ThreadState>::get();
   }
 
-  /// Makes an exit() on the calling thread run begin() before it destroys any static object. This
+  /// Makes an exit() on the calling thread run on_exit_started() before it destroys any static object. This
   /// works only on the main thread and on a LibraryThread. exit() first destroys the thread_local
   /// variables of its thread, and then runs the function that was registered last. On other
   /// threads, the destructor of such a variable cannot distinguish exit() from the end of the
   /// thread.
-  static void notice() noexcept {
-    struct Notice : Pinned {
-      ~Notice() {
+  static void detect_exit_on_this_thread() noexcept {
+    struct ExitDetector : Pinned {
+      ~ExitDetector() {
         const auto before = std::exchange(thread_state(), ThreadState::ending);
         if (before == ThreadState::in_library_work || system::is_main_thread())
-          system::ExitFunctions::add(begin);
+          system::ExitFunctions::add(on_exit_started);
       }
     };
-    thread_local const Notice of_thread;
+    thread_local const ExitDetector of_thread;
     static_cast<void>(of_thread);
   }
 
   /// The exit handler. Records the exiting thread, and shuts down the connections that are blocked
   /// in Redis, so that this process leaves the queues of waiters.
-  static void begin() {
-    if (thread_ != 0) return;
-    passed_at_ = Time::clock::now() + usual_time;
-    timeouts_ = 0;
-    thread_ = this_thread_number();
+  static void on_exit_started() {
+    if (exiting_thread_ != 0) return;
+    acquire_pause_end_ = Time::clock::now() + acquire_pause;
+    wait_timeout_count_ = 0;
+    exiting_thread_ = this_thread_number();
     system::OpenSockets::of_this_copy().end_waits();
   }
 
   /// The this_thread_number() of the thread that runs exit(), or 0 if there is none.
-  static inline std::atomic<std::uint64_t> thread_{0};
-  static inline std::atomic<Time> passed_at_{Time{}};
-  static inline std::atomic<int> timeouts_{0};  // calls of count_timeout() since exit() began
-  static inline std::atomic<bool> is_registered_{false};
-  /// Calls notice() at start-up, because the main thread may never acquire a lock. Also resets the
+  static inline std::atomic<std::uint64_t> exiting_thread_{0};
+  static inline std::atomic<Time> acquire_pause_end_{Time{}};
+  static inline std::atomic<int> wait_timeout_count_{
+      0};  // calls of count_timeout() since exit() began
+  static inline std::atomic<bool> is_exit_handler_registered_{false};
+  /// Calls detect_exit_on_this_thread() at start-up, because the main thread may never acquire a lock. Also resets the
   /// state in a forked child, which keeps running even if its parent is exiting.
-  static inline const int registered_ = (notice(), system::at_fork_in_child([] { thread_ = 0; }));
+  static inline const int startup_registration_ =
+      (detect_exit_on_this_thread(), system::at_fork_in_child([] { exiting_thread_ = 0; }));
 };
 
 }  // namespace redis_lock::detail

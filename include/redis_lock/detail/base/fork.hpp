@@ -13,26 +13,27 @@
 namespace redis_lock::detail {
 
 /// A thread-local Value that is reset in a forked child, because the child must not inherit what
-/// the parent's thread was doing. `Of` is a tag type that distinguishes one variable from another.
-template <class Of, class Value>
+/// the parent's thread was doing. `Tag` is a tag type that distinguishes one variable from another.
+template <class Tag, class Value>
 class ForkSafeThreadLocal {
  public:
   /// Returns the calling thread's value, which is value-initialized on first use.
   [[nodiscard]] static Value& get() noexcept {
-    static_cast<void>(registered_);
+    static_cast<void>(fork_handler_registration_);
     thread_local Value value{};
     return value;
   }
 
  private:
-  static inline const int registered_ = system::at_fork_in_child([] { get() = Value{}; });
+  static inline const int fork_handler_registration_ =
+      system::at_fork_in_child([] { get() = Value{}; });
 };
 
 /// Counts the forks between the original process and this one. The count changes in the child
 /// before fork() returns there. Reading it is a memory load, whereas getpid() is a system call.
 struct ForkCounter {
   static inline std::atomic<unsigned> forks{0};
-  static inline const int registered = system::at_fork_in_child([] { ++forks; });
+  static inline const int fork_handler_registration = system::at_fork_in_child([] { ++forks; });
 };
 /// Returns the number of forks that lie between the original process and this one. The number grows
 /// in the child, and stays the same in the parent. So a value that differs from a stored one shows
@@ -44,51 +45,51 @@ struct ForkCounter {
 /// The part of a ProcessLocal that does not depend on the state.
 class ProcessLocalBase : Pinned {
  protected:
-  using Make = std::function<std::shared_ptr<void>()>;
+  using MakeState = std::function<std::shared_ptr<void>()>;
 
   /// Creates the state of this process with `make()`, and keeps `make` for forked children.
-  explicit ProcessLocalBase(Make make)
-      : make_(std::move(make)), latest_(new OfProcess{generation(), make_()}) {}
+  explicit ProcessLocalBase(MakeState make)
+      : make_state_(std::move(make)), current_(new ProcessState{generation(), make_state_()}) {}
 
   /// Destroys the state if this process has created it. Inherited state stays allocated.
   ~ProcessLocalBase() {
-    const auto here = latest_.load();
-    if (here->process == generation()) {
-      delete here;
+    const auto current = current_.load();
+    if (current->generation == generation()) {
+      delete current;
     } else {
-      keep_reachable(here);
+      keep_reachable(current);
     }
   }
 
   /// Returns the state of this process, and creates it on the first access in a forked child.
   [[nodiscard]] void* get() {
-    auto here = latest_.load(std::memory_order_acquire);
-    if (here->process == generation()) return here->state.get();
-    std::unique_ptr<OfProcess> fresh{new OfProcess{generation(), make_()}};
-    if (!latest_.compare_exchange_strong(here, fresh.get())) return here->state.get();
-    keep_reachable(here);
+    auto current = current_.load(std::memory_order_acquire);
+    if (current->generation == generation()) return current->state.get();
+    std::unique_ptr<ProcessState> fresh{new ProcessState{generation(), make_state_()}};
+    if (!current_.compare_exchange_strong(current, fresh.get())) return current->state.get();
+    keep_reachable(current);
     return fresh.release()->state.get();
   }
   /// Returns whether the current state was created by this process. If not, the next access creates
   /// fresh state.
   [[nodiscard]] bool is_this_process() const noexcept {
-    return latest_.load(std::memory_order_acquire)->process == generation();
+    return current_.load(std::memory_order_acquire)->generation == generation();
   }
   /// Returns the current process_generation(), as counted by the copy of the library that made this
   /// object. A copy that was loaded after a fork() counts fewer forks.
   [[nodiscard]] unsigned generation() const noexcept {
-    return forks_.load(std::memory_order_relaxed);
+    return fork_count_.load(std::memory_order_relaxed);
   }
 
  private:
-  struct OfProcess {
-    unsigned process;  // the generation() in which the state was created
+  struct ProcessState {
+    unsigned generation;  // the generation() in which the state was created
     std::shared_ptr<void> state;
   };
 
-  const std::atomic<unsigned>& forks_ = ForkCounter::forks;
-  const Make make_;
-  std::atomic<OfProcess*> latest_;
+  const std::atomic<unsigned>& fork_count_ = ForkCounter::forks;
+  const MakeState make_state_;
+  std::atomic<ProcessState*> current_;
 };
 
 /// State that a forked child must not share with its parent: connections, threads, and mutexes that
@@ -100,8 +101,8 @@ class ProcessLocal : ProcessLocalBase {
  public:
   /// Creates the state of this process by calling `make()`, which returns an owning pointer. A
   /// forked child calls `make()` again on its first access.
-  template <class Make>
-  explicit ProcessLocal(const Make& make) : ProcessLocalBase(make) {}
+  template <class MakeState>
+  explicit ProcessLocal(const MakeState& make) : ProcessLocalBase(make) {}
 
   /// Returns the state of this process. Thread-safe, but must not be called from a signal handler.
   [[nodiscard]] State& operator*() { return *static_cast<State*>(get()); }

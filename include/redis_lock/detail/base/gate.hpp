@@ -42,17 +42,17 @@ class Gate {
     virtual void wake() noexcept = 0;
     /// The waiter's list node. It is spliced into queue_ during a wait, so that queueing does not
     /// allocate.
-    std::list<Waiter*> own_entry_{this};
-    const std::list<Waiter*>::iterator in_queue_ = own_entry_.begin();
-    /// let_in_ is true if leave() has admitted this waiter. is_woken_ is true if leave_unordered()
+    std::list<Waiter*> spare_list_node_{this};
+    const std::list<Waiter*>::iterator queue_position_ = spare_list_node_.begin();
+    /// is_admitted_ is true if leave() has admitted this waiter. is_woken_ is true if leave_unordered()
     /// has woken this waiter, and it has not checked the gate yet. Both are guarded by mutex_.
-    bool let_in_ = false, is_woken_ = false;
+    bool is_admitted_ = false, is_woken_ = false;
   };
 
   /// If the gate is free, enters it and returns true. Otherwise returns false. Never blocks.
   [[nodiscard]] bool try_enter() noexcept {
     bool open = false;
-    return closed_.compare_exchange_strong(open, true);
+    return is_occupied_.compare_exchange_strong(open, true);
   }
 
   /// Blocks until the calling thread has entered, and returns true. Returns false if `deadline`
@@ -85,9 +85,9 @@ class Gate {
   /// wake() is called when it should try has_entered().
   [[nodiscard]] bool join(Waiter& waiter) {
     const std::lock_guard guard{mutex_};
-    waiter.let_in_ = false;
-    queue_.splice(queue_.end(), waiter.own_entry_);
-    ++waiters_;
+    waiter.is_admitted_ = false;
+    queue_.splice(queue_.end(), waiter.spare_list_node_);
+    ++waiter_count_;
     return try_admit(waiter);
   }
   /// Tries to admit a queued waiter, and returns whether it is now inside. Call it after the waiter
@@ -100,7 +100,7 @@ class Gate {
   /// must leave.
   [[nodiscard]] bool give_up(Waiter& waiter) {
     const std::lock_guard guard{mutex_};
-    if (waiter.let_in_) return true;
+    if (waiter.is_admitted_) return true;
     remove(waiter);
     return try_enter();  // leave_unordered() may have relied on this waiter to enter
   }
@@ -110,12 +110,12 @@ class Gate {
   void leave() {
     const std::lock_guard guard{mutex_};
     if (queue_.empty()) {
-      closed_ = false;
+      is_occupied_ = false;
       return;
     }
     auto& next = *queue_.front();
     remove(next);
-    next.let_in_ = true;
+    next.is_admitted_ = true;
     next.wake();  // under the mutex: `next` may be destroyed as soon as its thread wakes
   }
 
@@ -131,10 +131,10 @@ class Gate {
   /// If anybody waits, frees the gate for whichever thread comes first, and returns true. If nobody
   /// waits, returns false, and the caller stays inside.
   [[nodiscard]] bool leave_unordered() {
-    if (waiters_ == 0) return false;
-    closed_ = false;
+    if (waiter_count_ == 0) return false;
+    is_occupied_ = false;
     if (!has_woken_waiter_) wake_front();
-    return waiters_ != 0 || !try_enter();  // the last waiter may have given up meanwhile
+    return waiter_count_ != 0 || !try_enter();  // the last waiter may have given up meanwhile
   }
 
  private:
@@ -148,7 +148,7 @@ class Gate {
 
   /// Admits `waiter` if the gate is free. Returns whether the waiter is inside.
   [[nodiscard]] bool try_admit(Waiter& waiter) {
-    if (waiter.let_in_) return true;
+    if (waiter.is_admitted_) return true;
     acknowledge_wake_up(waiter);
     if (!try_enter()) return false;
     remove(waiter);
@@ -164,8 +164,8 @@ class Gate {
   /// Takes a queued waiter out of the queue, and acknowledges its wake-up. Does not admit it.
   void remove(Waiter& waiter) noexcept {
     acknowledge_wake_up(waiter);
-    waiter.own_entry_.splice(waiter.own_entry_.end(), queue_, waiter.in_queue_);
-    --waiters_;
+    waiter.spare_list_node_.splice(waiter.spare_list_node_.end(), queue_, waiter.queue_position_);
+    --waiter_count_;
   }
 
   /// Wakes the first waiter, which then competes for the gate with any newcomer. Does nothing if
@@ -182,8 +182,8 @@ class Gate {
   // These three atomics are sequentially consistent. If the last waiter gives up during
   // leave_unordered(), either leave_unordered() sees that nobody waits, or the waiter sees the free
   // gate.
-  std::atomic<bool> closed_{false};
-  std::atomic<std::size_t> waiters_{0};
+  std::atomic<bool> is_occupied_{false};
+  std::atomic<std::size_t> waiter_count_{0};
   /// True while a woken waiter has not checked the gate yet. No other waiter is woken meanwhile.
   std::atomic<bool> has_woken_waiter_{false};
   std::mutex mutex_;

@@ -22,14 +22,14 @@ class JobSet : Pinned {
   explicit JobSet(Loop& loop) : loop_(loop) {}
 
   /// Returns the running child jobs, the oldest first.
-  [[nodiscard]] const std::vector<std::shared_ptr<Job>>& all() const noexcept { return all_; }
+  [[nodiscard]] const std::vector<std::shared_ptr<Job>>& all() const noexcept { return jobs_; }
   /// Returns whether no child job is running. Any thread may call it.
   [[nodiscard]] bool is_empty() const noexcept { return is_empty_; }
   /// Adds a child job to the loop, and schedules it. If out of memory, throws and changes nothing.
   void begin(const std::shared_ptr<Job>& job) {
-    all_.reserve(all_.size() + 1);
+    jobs_.reserve(jobs_.size() + 1);
     loop_.add(job);
-    all_.push_back(job);
+    jobs_.push_back(job);
     is_empty_ = false;
     loop_.schedule(*job);
   }
@@ -37,13 +37,13 @@ class JobSet : Pinned {
   /// destroy the job.
   void end(Job& job) noexcept {
     loop_.remove(job);
-    all_.erase(std::find_if(all_.begin(), all_.end(),
-                            [&](const auto& each) { return each.get() == &job; }));
-    is_empty_ = all_.empty();
+    jobs_.erase(std::find_if(jobs_.begin(), jobs_.end(),
+                             [&](const auto& each) { return each.get() == &job; }));
+    is_empty_ = jobs_.empty();
   }
   /// Removes all child jobs, and calls give_up() on each. Call it after the loop has stopped.
   void stop() noexcept {
-    for (const auto& each : std::exchange(all_, {})) {
+    for (const auto& each : std::exchange(jobs_, {})) {
       loop_.remove(*each);
       each->give_up();
     }
@@ -52,7 +52,7 @@ class JobSet : Pinned {
 
  private:
   Loop& loop_;
-  std::vector<std::shared_ptr<Job>> all_;
+  std::vector<std::shared_ptr<Job>> jobs_;
   std::atomic<bool> is_empty_{true};
 };
 

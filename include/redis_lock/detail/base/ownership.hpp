@@ -76,17 +76,17 @@ class FunctionRef<Result(Arguments...)> {
  public:
   template <class Function>
   explicit FunctionRef(const Function& function)
-      : function_(&function), call_([](const void* called, Arguments... arguments) -> Result {
+      : callable_(&function), invoke_([](const void* called, Arguments... arguments) -> Result {
           return (*static_cast<const Function*>(called))(std::forward<Arguments>(arguments)...);
         }) {}
 
   Result operator()(Arguments... arguments) const {
-    return call_(function_, std::forward<Arguments>(arguments)...);
+    return invoke_(callable_, std::forward<Arguments>(arguments)...);
   }
 
  private:
-  const void* const function_;
-  Result (*const call_)(const void*, Arguments...);
+  const void* const callable_;
+  Result (*const invoke_)(const void*, Arguments...);
 };
 
 /// Calls `f()` if that is possible, and otherwise `f(argument)`.

@@ -65,11 +65,13 @@ using SigpipeBlock = NothingToBlock;
 /// exception. See pthreads(7) and pthread_setcancelstate(3).
 class PthreadCancelGuard : Pinned {
  public:
-  PthreadCancelGuard() noexcept { ::pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before_); }
-  ~PthreadCancelGuard() { ::pthread_setcancelstate(before_, nullptr); }
+  PthreadCancelGuard() noexcept {
+    ::pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &previous_state_);
+  }
+  ~PthreadCancelGuard() { ::pthread_setcancelstate(previous_state_, nullptr); }
 
  private:
-  int before_ = PTHREAD_CANCEL_ENABLE;
+  int previous_state_ = PTHREAD_CANCEL_ENABLE;
 };
 
 /// Scope guard that blocks signals on the calling thread. A thread started in the scope inherits
@@ -82,12 +84,12 @@ class SignalBlock : Pinned {
     sigfillset(&all);
     for (const int fault : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGSYS})
       sigdelset(&all, fault);
-    ::pthread_sigmask(SIG_SETMASK, &all, &before_);
+    ::pthread_sigmask(SIG_SETMASK, &all, &previous_mask_);
   }
-  ~SignalBlock() { ::pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
+  ~SignalBlock() { ::pthread_sigmask(SIG_SETMASK, &previous_mask_, nullptr); }
 
  private:
-  sigset_t before_{};
+  sigset_t previous_mask_{};
 };
 
 /// Scope guard that blocks SIGPIPE on the calling thread during a write. hiredis writes without
@@ -98,10 +100,10 @@ class SigpipeBlock : Pinned {
   SigpipeBlock() {
     sigemptyset(&sigpipe_);
     sigaddset(&sigpipe_, SIGPIPE);
-    ::pthread_sigmask(SIG_BLOCK, &sigpipe_, &before_);
-    was_pending_ = sigismember(&before_, SIGPIPE) == 1 && is_pending();
+    ::pthread_sigmask(SIG_BLOCK, &sigpipe_, &previous_mask_);
+    was_pending_ = sigismember(&previous_mask_, SIGPIPE) == 1 && is_pending();
   }
-  ~SigpipeBlock() { ::pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
+  ~SigpipeBlock() { ::pthread_sigmask(SIG_SETMASK, &previous_mask_, nullptr); }
 
   /// Discards the SIGPIPE that a failed write has raised, unless one was already pending before the
   /// guard. Call it after a write has failed.
@@ -125,7 +127,7 @@ class SigpipeBlock : Pinned {
     return sigismember(&pending, SIGPIPE) == 1;
   }
 
-  sigset_t sigpipe_{}, before_{};
+  sigset_t sigpipe_{}, previous_mask_{};
   bool was_pending_ = false;
 };
 
@@ -269,7 +271,7 @@ class ForkGuard : Pinned {
  private:
   static inline std::mutex mutex_;
 #ifndef _WIN32
-  static inline const int registered_ =
+  static inline const int fork_handler_registration_ =
       ::pthread_atfork([] { mutex_.lock(); }, [] { mutex_.unlock(); }, [] { mutex_.unlock(); });
 #endif
   const SignalBlock no_signals_;  // a signal handler that calls fork() would deadlock
@@ -316,17 +318,17 @@ class StandardStreamGuard : Pinned {
   /// Opens a placeholder on the number of each closed standard stream. The placeholders are closed
   /// when the last guard of the process is destroyed.
   StandardStreamGuard() noexcept {
-    ++guards_;
-    take();
+    ++guard_count_;
+    open_placeholders();
   }
   ~StandardStreamGuard() {
-    if (--guards_ > 0) return;
+    if (--guard_count_ > 0) return;
     close_placeholders();
-    if (guards_ > 0) take();  // another guard was created meanwhile
+    if (guard_count_ > 0) open_placeholders();  // another guard was created meanwhile
   }
 
  private:
-  /// Closes the placeholders that take() has opened. Any standard stream that is a directory counts
+  /// Closes the placeholders that open_placeholders() has opened. Any standard stream that is a directory counts
   /// as a placeholder.
   static void close_placeholders() noexcept {
     const PthreadCancelGuard no_cancellation;
@@ -336,17 +338,17 @@ class StandardStreamGuard : Pinned {
     }
   }
   /// Opens "/" as a placeholder on the number of each closed standard stream.
-  static void take() noexcept {
+  static void open_placeholders() noexcept {
     const PthreadCancelGuard no_cancellation;
     int folder = STDIN_FILENO;
     while (folder >= 0 && folder <= STDERR_FILENO) folder = ::open("/", O_RDONLY | O_CLOEXEC);
     if (folder >= 0) ::close(folder);
   }
 
-  static inline std::atomic<int> guards_{0};
+  static inline std::atomic<int> guard_count_{0};
   /// Frees the numbers in a forked child, where the guards of other threads no longer exist.
-  static inline const int registered_ = at_fork_in_child([] {
-    if (guards_.exchange(0) > 0) close_placeholders();
+  static inline const int fork_handler_registration_ = at_fork_in_child([] {
+    if (guard_count_.exchange(0) > 0) close_placeholders();
   });
 };
 

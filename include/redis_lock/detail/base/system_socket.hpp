@@ -66,7 +66,7 @@ inline constexpr int sending = SD_SEND, both_ways = SD_BOTH;  // for shutdown()
 
 /// Returns `result`. If it is -1, first sets errno from the last Winsock error.
 template <class Result>
-Result checked(Result result) noexcept {
+Result with_errno_on_failure(Result result) noexcept {
   if (result != static_cast<Result>(-1)) return result;
   const int error = ::WSAGetLastError();
   errno = error == WSAEWOULDBLOCK ? EAGAIN : error == WSAEINTR ? EINTR : error;
@@ -76,12 +76,14 @@ Result checked(Result result) noexcept {
 /// Emulates send(2). Sends at most INT_MAX bytes. Returns the number of bytes sent, or -1.
 inline long long send(Socket socket, const void* bytes, std::size_t size, int flags) noexcept {
   const auto most = std::min<std::size_t>(size, std::numeric_limits<int>::max());
-  return checked(::send(socket, static_cast<const char*>(bytes), static_cast<int>(most), flags));
+  return with_errno_on_failure(
+      ::send(socket, static_cast<const char*>(bytes), static_cast<int>(most), flags));
 }
 /// Emulates recv(2). Reads at most INT_MAX bytes. Returns the number of bytes read, or -1.
 inline long long recv(Socket socket, void* bytes, std::size_t size, int flags) noexcept {
   const auto most = std::min<std::size_t>(size, std::numeric_limits<int>::max());
-  return checked(::recv(socket, static_cast<char*>(bytes), static_cast<int>(most), flags));
+  return with_errno_on_failure(
+      ::recv(socket, static_cast<char*>(bytes), static_cast<int>(most), flags));
 }
 /// Emulates poll(2) for a non-negative `timeout`. WSAPoll() does not notice when another thread
 /// shuts a socket down, so this function tests for that every 50 ms with an empty send(). WSAPoll()
@@ -93,8 +95,8 @@ inline int poll(pollfd* sockets, std::size_t count, int timeout) noexcept {
     return 0;
   }
   for (;; timeout -= poll_interval) {
-    const int found =
-        checked(::WSAPoll(sockets, static_cast<ULONG>(count), std::min(timeout, poll_interval)));
+    const int found = with_errno_on_failure(
+        ::WSAPoll(sockets, static_cast<ULONG>(count), std::min(timeout, poll_interval)));
     if (found != 0 || timeout <= poll_interval) return found;
     int ended = 0;
     for (auto* each = sockets; each != sockets + count; ++each) {
@@ -158,8 +160,8 @@ inline void start_sockets() noexcept {
 /// written to with no_signal.
 [[nodiscard]] inline Socket open_socket(int family) noexcept {
 #if defined(_WIN32)
-  return checked(::WSASocketW(family, SOCK_STREAM, 0, nullptr, 0,
-                              WSA_FLAG_OVERLAPPED | WSA_FLAG_NO_HANDLE_INHERIT));
+  return with_errno_on_failure(::WSASocketW(family, SOCK_STREAM, 0, nullptr, 0,
+                                            WSA_FLAG_OVERLAPPED | WSA_FLAG_NO_HANDLE_INHERIT));
 #elif defined(SOCK_CLOEXEC)
   return above_standard_streams(::socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
 #else  // macOS
@@ -267,7 +269,7 @@ class OpenSockets {
   }
 
   std::array<std::atomic<Block*>, 256> blocks_{};
-  static inline const int registered_ = at_fork_in_child(close_all);
+  static inline const int fork_handler_registration_ = at_fork_in_child(close_all);
 #endif
 };
 
@@ -316,7 +318,7 @@ inline void set_blocking(Socket socket, bool is_blocking) noexcept {
   if (copy.ss_family == AF_INET6) reinterpret_cast<sockaddr_in6&>(copy).sin6_port = htons(port);
   const auto* const to = reinterpret_cast<const sockaddr*>(&copy);
 #ifdef _WIN32
-  if (checked(::connect(socket, to, static_cast<int>(length))) == 0) return 0;
+  if (with_errno_on_failure(::connect(socket, to, static_cast<int>(length))) == 0) return 0;
   return errno == EAGAIN ? EINPROGRESS : errno;
 #else
   if (::connect(socket, to, static_cast<socklen_t>(length)) == 0) return 0;
@@ -346,10 +348,10 @@ class WakeupFd : Pinned {
  public:
   WakeupFd() noexcept {
 #if defined(__linux__)
-    ends_.fill(above_standard_streams(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)));
+    descriptors_.fill(above_standard_streams(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)));
 #elif !defined(_WIN32)
-    if (::pipe(ends_.data()) != 0) return;
-    for (int& end : ends_) {
+    if (::pipe(descriptors_.data()) != 0) return;
+    for (int& end : descriptors_) {
       end = above_standard_streams(end);
       ::fcntl(end, F_SETFD, FD_CLOEXEC);
       ::fcntl(end, F_SETFL, O_NONBLOCK);
@@ -358,19 +360,19 @@ class WakeupFd : Pinned {
   }
   ~WakeupFd() {
     const PthreadCancelGuard no_cancellation;
-    if (ends_[0] == no_socket) return;
-    close_socket(ends_[0]);
-    if (ends_[1] != ends_[0]) close_socket(ends_[1]);
+    if (descriptors_[0] == no_socket) return;
+    close_socket(descriptors_[0]);
+    if (descriptors_[1] != descriptors_[0]) close_socket(descriptors_[1]);
   }
 
   /// Returns the descriptor to poll for POLLIN, or no_socket if there is none.
-  [[nodiscard]] Socket descriptor() const noexcept { return ends_[0]; }
+  [[nodiscard]] Socket descriptor() const noexcept { return descriptors_[0]; }
   /// Makes the descriptor readable.
   void send() const noexcept {
 #ifndef _WIN32
     const std::uint64_t one = 1;
     const PthreadCancelGuard no_cancellation;
-    if (ends_[1] != no_socket) (void)!::write(ends_[1], &one, sizeof one);
+    if (descriptors_[1] != no_socket) (void)!::write(descriptors_[1], &one, sizeof one);
 #endif
   }
   /// Drains the descriptor, so that it is not readable until the next send().
@@ -378,14 +380,14 @@ class WakeupFd : Pinned {
 #ifndef _WIN32
     std::array<std::uint64_t, 8> sent;
     const PthreadCancelGuard no_cancellation;
-    while (::read(ends_[0], sent.data(), sizeof sent) == sizeof sent) {
+    while (::read(descriptors_[0], sent.data(), sizeof sent) == sizeof sent) {
     }
 #endif
   }
 
  private:
   /// The read end and the write end. For an eventfd, both are the same descriptor.
-  std::array<Socket, 2> ends_{no_socket, no_socket};
+  std::array<Socket, 2> descriptors_{no_socket, no_socket};
 };
 
 /// A wrapper for epoll(7). One thread waits for a set of sockets, at a cost that does not depend on
@@ -395,11 +397,11 @@ class WakeupFd : Pinned {
 class Epoll : Pinned {
  public:
 #ifdef __linux__
-  Epoll() noexcept : set_(above_standard_streams(::epoll_create1(EPOLL_CLOEXEC))) {}
+  Epoll() noexcept : epoll_fd_(above_standard_streams(::epoll_create1(EPOLL_CLOEXEC))) {}
   ~Epoll() {
-    if (is_open()) close_socket(set_);
+    if (is_open()) close_socket(epoll_fd_);
   }
-  [[nodiscard]] bool is_open() const noexcept { return set_ != no_socket; }
+  [[nodiscard]] bool is_open() const noexcept { return epoll_fd_ != no_socket; }
 
   /// Makes wait() report `number` when the socket is readable, or writable if its events include
   /// POLLOUT. If `once` is true, the socket is reported only once. Re-arming such a socket is
@@ -410,15 +412,17 @@ class Epoll : Pinned {
     if ((socket.events & POLLOUT) != 0) event.events |= EPOLLOUT;
     if (once) event.events |= EPOLLONESHOT;
     event.data.u64 = number;
-    if (::epoll_ctl(set_, EPOLL_CTL_MOD, socket.fd, &event) == 0) return 0;
-    return ::epoll_ctl(set_, EPOLL_CTL_ADD, socket.fd, &event) == 0 ? 0 : errno;
+    if (::epoll_ctl(epoll_fd_, EPOLL_CTL_MOD, socket.fd, &event) == 0) return 0;
+    return ::epoll_ctl(epoll_fd_, EPOLL_CTL_ADD, socket.fd, &event) == 0 ? 0 : errno;
   }
   /// Stops watching `socket`, without closing it. Does nothing if it is not in the set.
-  void remove(Socket socket) const noexcept { ::epoll_ctl(set_, EPOLL_CTL_DEL, socket, nullptr); }
+  void remove(Socket socket) const noexcept {
+    ::epoll_ctl(epoll_fd_, EPOLL_CTL_DEL, socket, nullptr);
+  }
   /// Waits for at most `timeout` milliseconds. Appends the numbers of the ready sockets to `ready`.
   void wait(int timeout, std::vector<std::uint64_t>& ready) const {
     std::array<epoll_event, 64> events;
-    const int count = ::epoll_wait(set_, events.data(), int{events.size()}, timeout);
+    const int count = ::epoll_wait(epoll_fd_, events.data(), int{events.size()}, timeout);
     for (int i = 0; i < count; ++i) {
       const std::uint64_t number =
           events[static_cast<std::size_t>(i)].data.u64;  // copied because it is unaligned
@@ -427,7 +431,7 @@ class Epoll : Pinned {
   }
 
  private:
-  const Socket set_;
+  const Socket epoll_fd_;
 #else
   [[nodiscard]] static bool is_open() noexcept { return false; }
   [[nodiscard]] static int add(const pollfd&, std::uint64_t, bool) noexcept { return 0; }

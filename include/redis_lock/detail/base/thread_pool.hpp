@@ -27,10 +27,10 @@ namespace redis_lock::detail {
 ///
 /// A callback may block for any length of time, and must delay neither the I/O loop nor other
 /// callbacks. So each running task has a thread to itself. Threads start on demand, and end after
-/// being idle for longest_idle. If the system refuses a new thread, tasks queue for the existing
+/// being idle for worker_idle_timeout. If the system refuses a new thread, tasks queue for the existing
 /// ones.
 ///
-/// Each task has a tag, `about`, which is the address of the object that it concerns. The owner of
+/// Each task has a tag, `tag`, which is the address of the object that it concerns. The owner of
 /// that object can wait for its tasks with await(). If max_threads_per_tag tasks with one tag are
 /// running, further tasks with that tag are held back until one of them ends.
 ///
@@ -44,7 +44,7 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   const CallingThread this_thread{};
 
   ~ThreadPool() {
-    if (ended_.joinable()) ended_.detach();
+    if (last_retired_worker_.joinable()) last_retired_worker_.detach();
   }
 
   /// Ensures that at least one worker exists from now on, so that tasks can queue for it if the
@@ -52,72 +52,73 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   /// none can be started.
   void keep_thread() {
     const std::lock_guard guard{mutex_};
-    if (threads_.empty()) add_thread();
-    keeps_thread_ = true;
+    if (workers_.empty()) start_worker();
+    keeps_last_worker_ = true;
   }
 
-  /// Queues `task` for a worker under the tag `about`, and returns true. Returns false, and does
+  /// Queues `task` for a worker under the tag `tag`, and returns true. Returns false, and does
   /// not run the task, if out of memory, or if there is no worker and none can be started.
-  [[nodiscard]] bool try_post(const void* about, Task&& task) noexcept {
+  [[nodiscard]] bool try_post(const void* tag, Task&& task) noexcept {
     std::unique_lock guard{mutex_};
     try {
-      tasks_.push_back({about, std::move(task)});
+      queued_tasks_.push_back({tag, std::move(task)});
     } catch (const std::exception&) {  // out of memory
       return false;
     }
-    if (idle_ > 0) {
+    if (idle_worker_count_ > 0) {
       guard.unlock();  // or the worker would wake up only to wait for the mutex
-      wake_.notify_one();
+      task_queued_.notify_one();
       return true;
     }
-    if (ensure_worker() || !threads_.empty()) return true;
-    task = std::move(tasks_.back().task);
-    tasks_.pop_back();
+    if (wake_or_start_worker() || !workers_.empty()) return true;
+    task = std::move(queued_tasks_.back().task);
+    queued_tasks_.pop_back();
     return false;
   }
-  /// Queues `task` for a worker under the tag `about`. If that fails, runs the task on the calling
+  /// Queues `task` for a worker under the tag `tag`. If that fails, runs the task on the calling
   /// thread. Call it with no mutex held.
   template <class Function>
-  void post(const void* about, const Function& task) noexcept {
+  void post(const void* tag, const Function& task) noexcept {
     try {
-      if (try_post(about, Task{task})) return;
+      if (try_post(tag, Task{task})) return;
     } catch (const std::exception&) {  // out of memory
     }
     std::unique_lock guard{mutex_};
-    run(guard, about, FunctionRef<void()>{task});
+    run_task(guard, tag, FunctionRef<void()>{task});
   }
 
   /// Runs `task` without waiting for any other task: on a thread of its own, or on the calling
   /// thread if none can be started. Call it with no mutex held.
   template <class Function>
-  void post_urgent(const void* about, const Function& task) noexcept {
+  void post_urgent(const void* tag, const Function& task) noexcept {
     std::unique_lock guard{mutex_};
     try {
-      tasks_.push_front({about, Task{task}});
-      if (ensure_worker()) return;
-      tasks_.pop_front();
+      queued_tasks_.push_front({tag, Task{task}});
+      if (wake_or_start_worker()) return;
+      queued_tasks_.pop_front();
     } catch (const std::exception&) {  // out of memory
     }
-    run(guard, about, FunctionRef<void()>{task});
+    run_task(guard, tag, FunctionRef<void()>{task});
   }
 
-  /// Waits until no other thread is running a task with the tag `about`. Does not wait for tasks
+  /// Waits until no other thread is running a task with the tag `tag`. Does not wait for tasks
   /// that are still queued.
-  void await(const void* about) {
+  void await(const void* tag) {
     std::unique_lock guard{mutex_};
-    settled_.wait(guard, [&] { return !is_running(about); });
+    task_finished_.wait(guard, [&] { return !is_running_on_other_thread(tag); });
   }
 
-  /// Called during exit() in place of stop(). Waits until the tasks with the tag `about` have run,
+  /// Called during exit() in place of stop(). Waits until the tasks with the tag `tag` have run,
   /// but not beyond `deadline`. Also joins the worker that ended last, which thread checkers would
   /// otherwise report as leaked.
-  void finish(const void* about, Time deadline) {
-    const auto is_about = [about](const Entry& entry) { return entry.about == about; };
+  void finish(const void* tag, Time deadline) {
+    const auto has_tag = [tag](const QueuedTask& entry) { return entry.tag == tag; };
     std::unique_lock guard{mutex_};
-    settled_.wait_until(guard, waitable(deadline), [&] {
-      return !is_running(about) && std::none_of(tasks_.begin(), tasks_.end(), is_about);
+    task_finished_.wait_until(guard, waitable(deadline), [&] {
+      return !is_running_on_other_thread(tag) &&
+             std::none_of(queued_tasks_.begin(), queued_tasks_.end(), has_tag);
     });
-    auto ended = std::move(ended_);
+    auto ended = std::move(last_retired_worker_);
     guard.unlock();
     join_or_detach(ended);
   }
@@ -127,151 +128,153 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   void stop() {
     std::unique_lock guard{mutex_};
     stopping_ = true;
-    auto all = std::exchange(threads_, {});
-    auto ended = std::move(ended_);
+    auto all = std::exchange(workers_, {});
+    auto ended = std::move(last_retired_worker_);
     guard.unlock();
-    wake_.notify_all();
+    task_queued_.notify_all();
     for (auto& thread : all) join_or_detach(thread);
     join_or_detach(ended);
     guard.lock();  // the only thread may be this one
-    while (!tasks_.empty()) run_next(guard);
+    while (!queued_tasks_.empty()) run_next_task(guard);
   }
 
  private:
-  struct Entry {
-    const void* about;
+  struct QueuedTask {
+    const void* tag;
     Task task;
   };
-  /// A node in the list of running tasks. It lives on the stack of run(), so that running a task
+  /// A node in the list of running tasks. It lives on the stack of run_task(), so that running a task
   /// does not allocate.
-  struct Running {
-    const void* about;
+  struct RunningTask {
+    const void* tag;
     std::uint64_t thread;
-    Running* next;
+    RunningTask* next;
   };
 
-  static constexpr milliseconds longest_idle{1000};  // a worker ends after this idle time
+  static constexpr milliseconds worker_idle_timeout{1000};  // a worker ends after this idle time
 
-  // The functions below require mutex_ to be held, except work(), which locks it.
+  // The functions below require mutex_ to be held, except run_worker(), which locks it.
 
   /// Starts a worker, and counts it as idle. Throws a Failure of errc::no_thread if the pool is
   /// stopping, or if the system refuses.
-  void add_thread() {
+  void start_worker() {
     if (stopping_) throw Failure{errc::no_thread, "the client is being destroyed"};
-    threads_.reserve(threads_.size() + 1);
-    threads_.push_back(spawn_thread([self = shared_from_this()] { self->work(); }));
-    ++idle_;
+    workers_.reserve(workers_.size() + 1);
+    workers_.push_back(spawn_thread([self = shared_from_this()] { self->run_worker(); }));
+    ++idle_worker_count_;
   }
 
   /// Wakes an idle worker for the next task, or starts a worker, and returns true. Returns false if
   /// none is idle and none can be started. Before that worker runs its task, it calls this function
   /// for the following task. So a burst of short tasks needs few threads, and a caller starts at
   /// most one.
-  bool ensure_worker() noexcept try {
-    if (idle_ == 0) add_thread();
-    wake_.notify_one();
+  bool wake_or_start_worker() noexcept try {
+    if (idle_worker_count_ == 0) start_worker();
+    task_queued_.notify_one();
     return true;
   } catch (const std::exception&) {
     return false;
   }
 
-  /// Returns whether a thread other than the caller is running a task with the tag `about`.
-  [[nodiscard]] bool is_running(const void* about) const {
+  /// Returns whether a thread other than the caller is running a task with the tag `tag`.
+  [[nodiscard]] bool is_running_on_other_thread(const void* tag) const {
     const auto me = this_thread.number();
-    for (const auto* each = running_; each; each = each->next) {
-      if (each->about == about && each->thread != me) return true;
+    for (const auto* each = running_tasks_; each; each = each->next) {
+      if (each->tag == tag && each->thread != me) return true;
     }
     return false;
   }
 
-  [[nodiscard]] std::size_t count_running(const void* about) const {
+  [[nodiscard]] std::size_t count_running(const void* tag) const {
     std::size_t count = 0;
-    for (const auto* each = running_; each; each = each->next) {
-      if (each->about == about) ++count;
+    for (const auto* each = running_tasks_; each; each = each->next) {
+      if (each->tag == tag) ++count;
     }
     return count;
   }
 
-  /// Runs `task` on the calling thread with `guard` unlocked, and lists it in running_ meanwhile.
-  void run(std::unique_lock<std::mutex>& guard, const void* about,
-           const FunctionRef<void()>& task) noexcept {
-    Running here{about, this_thread.number(), running_};
-    running_ = &here;
+  /// Runs `task` on the calling thread with `guard` unlocked, and lists it in running_tasks_ meanwhile.
+  void run_task(std::unique_lock<std::mutex>& guard, const void* tag,
+                const FunctionRef<void()>& task) noexcept {
+    RunningTask here{tag, this_thread.number(), running_tasks_};
+    running_tasks_ = &here;
     guard.unlock();
     const bool outer = std::exchange(this_thread.is_in_callback(), true);
     task();
     this_thread.is_in_callback() = outer;
     guard.lock();
-    auto** link = &running_;
+    auto** link = &running_tasks_;
     while (*link != &here) link = &(*link)->next;
     *link = here.next;
-    settled_.notify_all();
+    task_finished_.notify_all();
   }
   /// Removes the first queued task, which must exist. Runs and destroys that task on the calling
   /// thread, with `guard` unlocked meanwhile. If the task's tag has too many threads, holds the
   /// task back instead.
-  void run_next(std::unique_lock<std::mutex>& guard) noexcept {
-    if (count_running(tasks_.front().about) >= max_threads_per_tag)
-      return held_back_.splice(held_back_.end(), tasks_, tasks_.begin());
-    auto entry = std::move(tasks_.front());
-    tasks_.pop_front();
+  void run_next_task(std::unique_lock<std::mutex>& guard) noexcept {
+    if (count_running(queued_tasks_.front().tag) >= max_threads_per_tag)
+      return held_back_tasks_.splice(held_back_tasks_.end(), queued_tasks_, queued_tasks_.begin());
+    auto entry = std::move(queued_tasks_.front());
+    queued_tasks_.pop_front();
     const auto run_and_destroy = [&entry] {
       entry.task();
       entry.task = nullptr;  // may destroy the last owner of the pool
     };
-    run(guard, entry.about, FunctionRef<void()>{run_and_destroy});
-    const auto next = std::find_if(held_back_.begin(), held_back_.end(),
-                                   [&](const Entry& each) { return each.about == entry.about; });
-    if (next != held_back_.end()) tasks_.splice(tasks_.begin(), held_back_, next);
+    run_task(guard, entry.tag, FunctionRef<void()>{run_and_destroy});
+    const auto next = std::find_if(held_back_tasks_.begin(), held_back_tasks_.end(),
+                                   [&](const QueuedTask& each) { return each.tag == entry.tag; });
+    if (next != held_back_tasks_.end())
+      queued_tasks_.splice(queued_tasks_.begin(), held_back_tasks_, next);
   }
 
   /// The main function of every worker. Runs queued tasks until the pool stops, or until the worker
-  /// has been idle for longest_idle. keep_thread() exempts the last worker from that idle limit.
-  void work() {
+  /// has been idle for worker_idle_timeout. keep_thread() exempts the last worker from that idle limit.
+  void run_worker() {
     const ExitState::LibraryThread library_thread;
     std::unique_lock guard{mutex_};
     while (wait_for_task(guard)) {
-      --idle_;
-      if (tasks_.size() > 1) ensure_worker();
-      run_next(guard);
-      ++idle_;
+      --idle_worker_count_;
+      if (queued_tasks_.size() > 1) wake_or_start_worker();
+      run_next_task(guard);
+      ++idle_worker_count_;
     }
-    --idle_;
-    retire(guard);
+    --idle_worker_count_;
+    retire_worker(guard);
   }
   /// Waits until a task is queued, and returns true. Returns false if the calling thread should
   /// end, because it was idle too long or the pool is stopping.
   [[nodiscard]] bool wait_for_task(std::unique_lock<std::mutex>& guard) {
-    const auto until = Time::clock::now() + longest_idle;
-    while (tasks_.empty()) {
-      const auto end = keeps_thread_ && threads_.size() == 1 ? never : until;
+    const auto until = Time::clock::now() + worker_idle_timeout;
+    while (queued_tasks_.empty()) {
+      const auto end = keeps_last_worker_ && workers_.size() == 1 ? never : until;
       if (stopping_ || Time::clock::now() >= end) return false;
-      wait_until(wake_, guard, end);
+      wait_until(task_queued_, guard, end);
     }
     return true;
   }
 
   /// Removes the calling worker from the pool. The next worker that ends, or stop(), joins it.
-  void retire(std::unique_lock<std::mutex>& guard) {
-    const auto me = std::find_if(threads_.begin(), threads_.end(), [](const std::thread& thread) {
+  void retire_worker(std::unique_lock<std::mutex>& guard) {
+    const auto me = std::find_if(workers_.begin(), workers_.end(), [](const std::thread& thread) {
       return thread.get_id() == std::this_thread::get_id();
     });
-    if (me == threads_.end()) return;  // stop() joins it
-    auto before = std::exchange(ended_, std::move(*me));
-    threads_.erase(me);
+    if (me == workers_.end()) return;  // stop() joins it
+    auto before = std::exchange(last_retired_worker_, std::move(*me));
+    workers_.erase(me);
     guard.unlock();
     join_or_detach(before);
   }
 
   std::mutex mutex_;  // guards all below
-  std::condition_variable wake_, settled_;
-  std::vector<std::thread> threads_;  // the workers, which run tasks
-  std::thread ended_;                 // the worker that ended last, still to be joined
-  std::list<Entry> tasks_;
-  std::list<Entry> held_back_;  // tasks that wait for the end of a task with the same tag
-  std::size_t idle_ = 0;        // threads that wait for work or have just been started
-  Running* running_ = nullptr;
-  bool keeps_thread_ = false, stopping_ = false;
+  std::condition_variable task_queued_, task_finished_;
+  std::vector<std::thread> workers_;  // the workers, which run tasks
+  std::thread last_retired_worker_;   // the worker that ended last, still to be joined
+  std::list<QueuedTask> queued_tasks_;
+  std::list<QueuedTask>
+      held_back_tasks_;                // tasks that wait for the end of a task with the same tag
+  std::size_t idle_worker_count_ = 0;  // threads that wait for work or have just been started
+  RunningTask* running_tasks_ = nullptr;
+  bool keeps_last_worker_ = false, stopping_ = false;
 };
 
 }  // namespace redis_lock::detail

@@ -44,14 +44,14 @@ class WaitService final : public net::execution_context::service {
   /// Returns the wait list of the executor's context, or null if the executor does not expose a
   /// context.
   template <class Executor>
-  [[nodiscard]] static std::shared_ptr<WaitList> of(const Executor& executor) {
+  [[nodiscard]] static std::shared_ptr<WaitList> wait_list_of(const Executor& executor) {
     using Context = net::execution::context_as_t<net::execution_context&>;
     if constexpr (!net::execution::is_executor<Executor>::value) {  // such as io_context::strand
-      return in(executor.context());
+      return wait_list_in(executor.context());
     } else if constexpr (net::can_query<const Executor&, Context>::value) {
-      return in(net::query(executor, Context{}));
+      return wait_list_in(net::query(executor, Context{}));
     } else if constexpr (net::can_query<const Executor&, net::execution::context_t>::value) {
-      return in(net::query(executor, net::execution::context));
+      return wait_list_in(net::query(executor, net::execution::context));
     } else {
       return nullptr;
     }
@@ -59,36 +59,36 @@ class WaitService final : public net::execution_context::service {
 
  private:
   /// Returns the wait list of `context`. Adds the service to the context on first use.
-  [[nodiscard]] static std::shared_ptr<WaitList> in(net::execution_context& context) {
-    return net::use_service<WaitService>(context).list_;
+  [[nodiscard]] static std::shared_ptr<WaitList> wait_list_in(net::execution_context& context) {
+    return net::use_service<WaitService>(context).wait_list_;
   }
 
   /// Cancels all waits of the context, and destroys their handlers without calling them. Asio calls
   /// it when the context shuts down.
-  void shutdown() noexcept override { list_->end_all(); }
+  void shutdown() noexcept override { wait_list_->end_all(); }
 
-  const std::shared_ptr<WaitList> list_ = std::make_shared<WaitList>();
+  const std::shared_ptr<WaitList> wait_list_ = std::make_shared<WaitList>();
 };
 
 /// An executor together with a work guard, which keeps the executor's context from running out of
 /// work.
 template <class Executor>
-class Work {
+class ExecutorWithWork {
  public:
   /// Copies the executor `of`, and counts as its outstanding work until this object is destroyed.
-  explicit Work(const Executor& of) : executor(of), work_(track(of)) {}
+  explicit ExecutorWithWork(const Executor& of) : executor(of), work_guard_(make_work_guard(of)) {}
   const Executor executor;
 
  private:
   /// Returns an object that counts as outstanding work of `executor` until it is destroyed.
-  [[nodiscard]] static auto track(const Executor& executor) {
+  [[nodiscard]] static auto make_work_guard(const Executor& executor) {
     if constexpr (net::execution::is_executor<Executor>::value) {
       return net::prefer(executor, net::execution::outstanding_work.tracked);
     } else {  // an executor in the style of the Networking TS
       return net::executor_work_guard<Executor>{executor};
     }
   }
-  decltype(track(std::declval<const Executor&>())) work_;
+  decltype(make_work_guard(std::declval<const Executor&>())) work_guard_;
 };
 
 /// Whether `Executor` is the executor of use_future. That executor runs functions on an Asio system
@@ -114,7 +114,7 @@ struct GuardOrError {
 /// the wait ends, it posts a function to that executor, which takes the outcome and calls the
 /// handler.
 ///
-/// The execution context may be destroyed while another thread is posting to it. end() therefore
+/// The execution context may be destroyed while another thread is posting to it. cancel_for_destruction() therefore
 /// removes the handler, and blocks until no thread uses the executor any more.
 template <class L, class Handler>
 class CompletionHandler final : public WaitReceiver,
@@ -128,67 +128,68 @@ class CompletionHandler final : public WaitReceiver,
   /// `handler` receives the exception. If the execution context is shutting down, `handler` is
   /// destroyed without being called.
   template <class Limit>
-  static void begin(L& lock, const Limit& limit, Handler handler) {
+  static void start_wait(L& lock, const Limit& limit, Handler handler) {
     const auto self = std::make_shared<CompletionHandler>(lock, std::move(handler));
-    if (self->list_ && !self->list_->add(self)) return;  // the context is being destroyed
-    self->connect_slot();
+    if (self->wait_list_ && !self->wait_list_->add(self)) return;  // the context is being destroyed
+    self->connect_cancellation_slot();
     try {
       (void)AsyncAccess::begin(lock, after(Time::clock::now(), limit), self);
     } catch (const std::exception&) {  // delivered to the handler, not thrown
-      self->refused_ = std::current_exception();
+      self->start_error_ = std::current_exception();
       self->receive(nullptr);
     }
   }
 
   /// Stores `handler` in memory from its own allocator, and begins to count as outstanding work of
-  /// its executor. Does not start the wait: begin() does that.
+  /// its executor. Does not start the wait: start_wait() does that.
   CompletionHandler(L& lock, Handler&& handler)
       : WaitReceiver(Kind::event_loop),
         lock_(lock),
-        work_(std::in_place, net::get_associated_executor(handler, net::system_executor{})),
-        list_(WaitService::of(work_->executor)) {
+        work_guard_(std::in_place, net::get_associated_executor(handler, net::system_executor{})),
+        wait_list_(WaitService::wait_list_of(work_guard_->executor)) {
     const auto allocator = net::get_associated_allocator(handler);
     handler_ = std::allocate_shared<Handler>(allocator, std::move(handler));
   }
 
   /// Removes this object from the wait list of the execution context.
   ~CompletionHandler() override {
-    if (list_) list_->remove(*this);
+    if (wait_list_) wait_list_->remove(*this);
   }
 
   /// Schedules the handler on its executor, unless the handler has been destroyed. Never calls the
   /// handler inline, whatever the executor. `from` is the finished wait, or null if the wait could
   /// not begin.
   void receive(const std::shared_ptr<PendingAcquisition>& from) noexcept override {
-    if constexpr (can_post) {
-      hand_over(from);
+    if constexpr (can_require_non_blocking) {
+      submit_to_executor(from);
     } else {
       net::post(net::system_executor{},
-                [self = this->shared_from_this(), from] { self->hand_over(from); });
+                [self = this->shared_from_this(), from] { self->submit_to_executor(from); });
     }
   }
 
   /// Cancels the wait, and destroys the handler without calling it. Called when the execution
   /// context shuts down.
-  void end() noexcept override {
+  void cancel_for_destruction() noexcept override {
     const auto handler = take_handler();  // destroyed last, because it may own the lock
     if (const auto wait = this->acquisition.lock()) wait->cancel();
     std::unique_lock guard{mutex_};
-    if (made_in_ == process_generation()) posted_.wait(guard, [this] { return posting_ == 0; });
+    if (creation_generation_ == process_generation())
+      post_finished_.wait(guard, [this] { return posts_in_progress_ == 0; });
   }
 
  private:
   /// Whether the executor can be required never to run a function inline. The executor of an
   /// any_completion_handler cannot.
-  static constexpr bool can_post =
+  static constexpr bool can_require_non_blocking =
       !net::execution::is_executor<Executor>::value ||
       net::can_require<const Executor&, net::execution::blocking_t::never_t>::value;
 
-  /// Submits a function to the handler's executor. That function runs call(), which delivers the
-  /// outcome of the wait. `from` is that wait. Does nothing if the handler is gone. end() blocks
+  /// Submits a function to the handler's executor. That function runs invoke_handler(), which delivers the
+  /// outcome of the wait. `from` is that wait. Does nothing if the handler is gone. cancel_for_destruction() blocks
   /// while a thread is submitting. If the executor cannot be required to defer the function (see
-  /// the constant can_post), the handler may run inline.
-  void hand_over(const std::shared_ptr<PendingAcquisition>& from) noexcept {
+  /// the constant can_require_non_blocking), the handler may run inline.
+  void submit_to_executor(const std::shared_ptr<PendingAcquisition>& from) noexcept {
     {
       std::unique_lock guard{mutex_};
       if (!handler_) return;
@@ -196,27 +197,27 @@ class CompletionHandler final : public WaitReceiver,
         if constexpr (owns_promise<Executor>) {
           return net::system_executor{};
         } else {
-          return work_->executor;
+          return work_guard_->executor;
         }
       }();
-      ++posting_;
+      ++posts_in_progress_;
       guard.unlock();
-      auto call = [self = this->shared_from_this(), from] { self->call(from.get()); };
-      if constexpr (can_post) {
+      auto call = [self = this->shared_from_this(), from] { self->invoke_handler(from.get()); };
+      if constexpr (can_require_non_blocking) {
         net::post(executor, std::move(call));
       } else {
         executor.execute(std::move(call));
       }
     }
     const std::lock_guard guard{mutex_};
-    --posting_;
-    posted_.notify_all();
+    --posts_in_progress_;
+    post_finished_.notify_all();
   }
 
   /// Makes the handler's cancellation slot, if it has one, cancel the wait. This class never
   /// accesses the slot afterwards, not even to clear it, because the application may destroy the
   /// slot's signal together with the lock object before the handler runs.
-  void connect_slot() {
+  void connect_cancellation_slot() {
 #ifdef REDIS_LOCK_ASIO_CANCELS
     if (auto slot = net::get_associated_cancellation_slot(*handler_); slot.is_connected()) {
       slot.assign([weak = this->weak_from_this()](net::cancellation_type) {
@@ -229,24 +230,24 @@ class CompletionHandler final : public WaitReceiver,
   }
 
   /// Takes the outcome of the wait `from`, if it still has one, and calls the handler with it. If
-  /// `from` is null, the wait could not begin, and the handler receives `refused_`.
-  void call(PendingAcquisition* from) {
-    if (!from) return call(WaitOutcome{});
+  /// `from` is null, the wait could not begin, and the handler receives `start_error_`.
+  void invoke_handler(PendingAcquisition* from) {
+    if (!from) return invoke_handler(WaitOutcome{});
     const CompletionScope completion_scope{*from};
-    if (completion_scope.outcome) call(*completion_scope.outcome);
+    if (completion_scope.outcome) invoke_handler(*completion_scope.outcome);
   }
   /// Calls the handler with a std::exception_ptr and a std::unique_lock for `outcome`, or with both
   /// in a GuardOrError if the handler accepts that type. The pointer is null unless the wait has
   /// failed or was cancelled. For a cancelled wait, the exception has the code operation_aborted.
   /// If the handler is gone, releases any lock that was acquired.
-  void call(const WaitOutcome& outcome) {
+  void invoke_handler(const WaitOutcome& outcome) {
     auto taken = guard_of(lock_, outcome);
     auto stored = take_handler();
     if (!stored) return;
     auto handler = std::move(*stored);
     auto guard = std::move(taken);  // destroyed before the handler, which may own the lock object
     stored.reset();                 // free the memory first, so that the handler can reuse it
-    auto error = outcome.error ? std::make_exception_ptr(*outcome.error) : refused_;
+    auto error = outcome.error ? std::make_exception_ptr(*outcome.error) : start_error_;
     if (outcome.is_cancelled) {
       error = std::make_exception_ptr(
           REDIS_LOCK_ASIO_ERROR{net::error::operation_aborted, "redis_lock: async_lock"});
@@ -262,20 +263,20 @@ class CompletionHandler final : public WaitReceiver,
   /// outstanding work on the executor, so that its run() can return.
   [[nodiscard]] std::shared_ptr<Handler> take_handler() noexcept {
     const std::lock_guard guard{mutex_};
-    work_.reset();
+    work_guard_.reset();
     return std::move(handler_);
   }
 
   L& lock_;
-  const unsigned made_in_ = process_generation();
+  const unsigned creation_generation_ = process_generation();
   std::mutex mutex_;  // guards all below
-  std::condition_variable posted_;
-  int posting_ = 0;  // the number of threads that are posting to the executor
-  std::optional<Work<Executor>> work_;
-  const std::shared_ptr<WaitList> list_;
+  std::condition_variable post_finished_;
+  int posts_in_progress_ = 0;  // the number of threads that are posting to the executor
+  std::optional<ExecutorWithWork<Executor>> work_guard_;
+  const std::shared_ptr<WaitList> wait_list_;
   std::shared_ptr<Handler>
-      handler_;                 // allocated by its own allocator; null once called or destroyed
-  std::exception_ptr refused_;  // the exception that kept the wait from beginning, or null
+      handler_;                     // allocated by its own allocator; null once called or destroyed
+  std::exception_ptr start_error_;  // the exception that kept the wait from beginning, or null
 };
 
 /// The initiation function object that async_lock() passes to Asio's async_initiate().
@@ -283,8 +284,8 @@ struct InitiateLock {
   /// Starts to wait for `lock`, for the duration `limit` at most. `handler` receives the outcome.
   template <class Handler, class L, class Limit>
   void operator()(Handler&& handler, L* lock, const Limit& limit) const {
-    CompletionHandler<L, std::decay_t<Handler>>::begin(*lock, limit,
-                                                       std::forward<Handler>(handler));
+    CompletionHandler<L, std::decay_t<Handler>>::start_wait(*lock, limit,
+                                                            std::forward<Handler>(handler));
   }
 };
 

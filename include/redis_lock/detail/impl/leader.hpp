@@ -50,38 +50,38 @@ namespace redis_lock {
 ///
 /// The application may destroy the Leader on either thread, or call std::exit() there. A thread
 /// cannot join itself, so it is detached instead. The campaign thread then keeps this object alive
-/// through `self_`, and the watcher uses only its own reference to `stop_`.
+/// through `keep_alive_`, and the watcher uses only its own reference to `stop_request_`.
 ///
 /// The object belongs to the process that created it. A forked child never uses or destroys it.
 class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private detail::Pinned {
  public:
   using Function = std::function<void(std::stop_token, std::uint64_t)>;
-  using OnOther = std::function<void(const std::string&)>;
+  using OnOtherLeader = std::function<void(const std::string&)>;
 
   /// Creates the lock `name`, with fencing turned on. Starts no thread until start(). Throws
   /// std::invalid_argument if `function` is empty, or the name or the options are invalid.
   Campaign(Client client, std::string name, Function function, Options options)
-      : function_(std::move(function)),
+      : term_function_(std::move(function)),
         on_error_(options.on_error),
         lock_(std::move(client), std::move(name), with_fencing(std::move(options))) {
-    detail::require(function_ != nullptr, "function must not be empty");
+    detail::require(term_function_ != nullptr, "function must not be empty");
   }
 
   /// Stops the campaign thread and the watcher, and joins them. If the destructor runs on one of
   /// these threads, detaches that thread instead.
   ~Campaign() {
-    stop_and_join(thread_);
-    stop_and_join(watcher_);
+    stop_and_join(campaign_thread_);
+    stop_and_join(watcher_thread_);
   }
 
   /// Starts the campaign thread, and also the watcher thread if `on_other` is not empty. Throws
   /// Error if a thread cannot be started. The threads may use the Leader immediately, so all its
   /// members must be initialized before this call.
-  void start(OnOther on_other) {
+  void start(OnOtherLeader on_other) {
     if (on_other)
-      watcher_ =
-          start_thread([this, on_other_leader = std::move(on_other)] { watch(on_other_leader); });
-    thread_ = start_thread([this] { run(); });
+      watcher_thread_ = start_thread(
+          [this, on_other_leader = std::move(on_other)] { watch_other_leaders(on_other_leader); });
+    campaign_thread_ = start_thread([this] { run_rounds(); });
   }
 
   /// Called by ~Leader(). Stops the campaign, and waits for its threads and for the callbacks of
@@ -91,14 +91,14 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// finishes. If the destructor was run by a std::exit() in the application's function, the thread
   /// never finishes.
   void close() noexcept {
-    if (thread_.get_id() == std::this_thread::get_id()) {
-      self_ = shared_from_this();
+    if (campaign_thread_.get_id() == std::this_thread::get_id()) {
+      keep_alive_ = shared_from_this();
       request_stop();
-      release();
+      release_lock();
     } else {
-      stop_and_join(thread_);
+      stop_and_join(campaign_thread_);
     }
-    stop_and_join(watcher_);
+    stop_and_join(watcher_thread_);
     lock_.close();
   }
 
@@ -115,12 +115,12 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
       return end_round();
     }
     const std::lock_guard guard{mutex_};
-    changed_.notify_all();
+    may_begin_round_.notify_all();
   }
 
   /// Asks the campaign and the watcher to stop permanently. Does not wait for their threads.
   void request_stop() noexcept {
-    stop_->request();
+    stop_request_->request();
     end_round();
   }
 
@@ -171,8 +171,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   }
 
   /// Returns a reference to the thread-local pointer to the Campaign that runs on the calling
-  /// thread. The pointer is null except while that thread is inside run().
-  [[nodiscard]] static Campaign*& here() noexcept {
+  /// thread. The pointer is null except while that thread is inside run_rounds().
+  [[nodiscard]] static Campaign*& current_campaign() noexcept {
     return detail::ForkSafeThreadLocal<Campaign, Campaign*>::get();
   }
   /// A thread_local variable of the campaign thread, which makes an exit() on that thread release
@@ -182,29 +182,30 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// Leader, because the C library never frees a handler.
   struct ReleaseAtExit : detail::Pinned {
     ~ReleaseAtExit() {
-      if (here()) detail::system::ExitFunctions::add([] { here()->release(); });
+      if (current_campaign())
+        detail::system::ExitFunctions::add([] { current_campaign()->release_lock(); });
     }
   };
   /// Unlocks if a term has begun and its lock is not released yet. Only the campaign thread may
   /// call it.
-  REDIS_LOCK_NOT_ANALYSED void release() noexcept {
-    if (std::exchange(has_term_, false)) lock_.unlock();
+  REDIS_LOCK_NOT_ANALYSED void release_lock() noexcept {
+    if (std::exchange(must_release_lock_, false)) lock_.unlock();
   }
 
   /// The body of the campaign thread: runs rounds until stop is requested. Thread-safety analysis
-  /// is off, because clang does not see that lead() releases the lock.
-  REDIS_LOCK_NOT_ANALYSED void run() noexcept {
+  /// is off, because clang does not see that run_term() releases the lock.
+  REDIS_LOCK_NOT_ANALYSED void run_rounds() noexcept {
     const detail::ExitState::LibraryThread library_thread;
     thread_local const ReleaseAtExit release_at_exit;
-    here() = this;
+    current_campaign() = this;
     constexpr detail::milliseconds longest_pause{5000};
     const detail::Backoff short_pauses{detail::milliseconds{100}, longest_pause};
     auto pauses = short_pauses;
-    while (!stop_->requested()) {
+    while (!stop_request_->requested()) {
       auto elected_at = detail::never;
       try {
-        // If on_event destroys the Leader inside lock(), self_ is set, and the lock is released.
-        if (lock_.lock(begin_round()) && !self_) lead(elected_at);
+        // If on_event destroys the Leader inside lock(), keep_alive_ is set, and the lock is released.
+        if (lock_.lock(begin_round()) && !keep_alive_) run_term(elected_at);
       } catch (const Error& error) {
         notify_error(error);
       } catch (const std::exception& error) {
@@ -215,26 +216,26 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
       const auto now = detail::Time::clock::now();
       if (has_stepped_aside_.exchange(false) || now > detail::after(elected_at, longest_pause))
         pauses = short_pauses;
-      stop_->sleep_until(detail::after(now, pauses.next()));
+      stop_request_->sleep_until(detail::after(now, pauses.next()));
     }
-    here() = nullptr;
-    const auto last = std::move(self_);  // nothing of this object is used below
+    current_campaign() = nullptr;
+    const auto last = std::move(keep_alive_);  // nothing of this object is used below
   }
 
   /// Blocks until this instance is eligible or is asked to stop, and then starts a new round.
   /// Returns the round's stop token, which ends both the wait for the lock and the term.
   [[nodiscard]] std::stop_token begin_round() {
     std::unique_lock guard{mutex_};
-    changed_.wait(guard, [this] { return is_eligible_ || stop_->requested(); });
-    round_ = std::stop_source{};
-    if (stop_->requested()) round_.request_stop();
-    return round_.get_token();
+    may_begin_round_.wait(guard, [this] { return is_eligible_ || stop_request_->requested(); });
+    round_stop_source_ = std::stop_source{};
+    if (stop_request_->requested()) round_stop_source_.request_stop();
+    return round_stop_source_.get_token();
   }
   /// Asks the current wait for the lock, or the current term, to end. Also wakes begin_round().
   void end_round() noexcept {
     std::unique_lock guard{mutex_};
-    changed_.notify_all();
-    auto round = round_;
+    may_begin_round_.notify_all();
+    auto round = round_stop_source_;
     guard.unlock();  // request_stop() runs the token's callbacks, which must not hold the mutex
     round.request_stop();
   }
@@ -242,9 +243,9 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// The body of the watcher thread: polls the holder once a second, and calls `on_other` once for
   /// each term of another instance, until stop is requested. `on_other` may destroy this object.
   /// The destructor requests stop, so the loop then ends without touching any member.
-  void watch(const OnOther& on_other) noexcept {
+  void watch_other_leaders(const OnOtherLeader& on_other) noexcept {
     const detail::ExitState::LibraryThread library_thread;
-    const auto stop = stop_;
+    const auto stop = stop_request_;
     std::optional<std::string> reported, seen;
     while (!stop->requested()) {
       try {
@@ -263,20 +264,20 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// Runs the application's function for one term, and then releases the lock, even if the function
   /// throws. An exception from the function is passed on to the caller. The lock must be held. Sets
   /// `elected_at` to the start of the term.
-  void lead(detail::Time& elected_at) {
+  void run_term(detail::Time& elected_at) {
     elected_at = detail::Time::clock::now();
-    has_term_ = true;
+    must_release_lock_ = true;
     struct Term {
       Campaign& of;
-      ~Term() { of.release(); }
+      ~Term() { of.release_lock(); }
     } const term{*this};
     const std::stop_callback on_loss{lock_.lost_token(), [this] { end_round(); }};
-    function_(round_.get_token(), lock_.fencing_token());
+    term_function_(round_stop_source_.get_token(), lock_.fencing_token());
   }
 
   /// Passes `error` to on_error, unless the campaign thread has destroyed the Leader.
   void notify_error(const Error& error) const noexcept {
-    if (!self_) detail::call_back(on_error_, error);
+    if (!keep_alive_) detail::call_back(on_error_, error);
   }
   /// Reports an exception that is not an Error to on_error, as errc::term_failed. `thrown` is the
   /// exception's text.
@@ -288,27 +289,29 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     }
   }
 
-  const Function function_;
+  const Function term_function_;
   const std::function<void(const Error&)> on_error_;
   LeaderLock lock_;
   std::atomic<bool> is_eligible_{true};
   /// Requested when the Leader must stop permanently. The watcher thread shares ownership, because
   /// `on_other` may destroy this object.
-  const std::shared_ptr<detail::Cancellation> stop_ = detail::new_shared<detail::Cancellation>();
+  const std::shared_ptr<detail::Cancellation> stop_request_ =
+      detail::new_shared<detail::Cancellation>();
   /// Whether this instance has stepped aside since the last back-off. Stepping aside is not a
   /// failure, so it resets the back-off.
   std::atomic<bool> has_stepped_aside_{false};
-  // Guards round_, which only the campaign thread may read without it. Also held to notify changed_
-  // after a change of is_eligible_ or stop_.
+  // Guards round_stop_source_, which only the campaign thread may read without it. Also held to notify may_begin_round_
+  // after a change of is_eligible_ or stop_request_.
   std::mutex mutex_;
-  std::condition_variable changed_;
-  std::stop_source round_;  // stops the current round: its wait for the lock and its term
-  bool has_term_ = false;   // whether the campaign thread still has to release the lock
+  std::condition_variable may_begin_round_;
+  std::stop_source
+      round_stop_source_;           // stops the current round: its wait for the lock and its term
+  bool must_release_lock_ = false;  // whether the campaign thread still has to release the lock
   // Keeps this object alive after the campaign thread has destroyed the Leader. Null while the
   // Leader exists.
-  std::shared_ptr<Campaign> self_;
-  std::thread thread_;
-  std::thread watcher_;  // calls on_other; not started if that callback is empty
+  std::shared_ptr<Campaign> keep_alive_;
+  std::thread campaign_thread_;
+  std::thread watcher_thread_;  // calls on_other; not started if that callback is empty
 };
 
 REDIS_LOCK_DEFINITION Leader::Leader(

@@ -52,55 +52,55 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   /// All those waits are therefore ended first during destruction, so that no callback of one state
   /// is left waiting in another state.
   ReaderStates(BackendArguments access, const State& writer)
-      : access_(std::move(access)), writer_(writer) {}
+      : backend_arguments_(std::move(access)), writer_(writer) {}
 
   /// Returns the state assigned to the calling thread, or null if there is none.
   [[nodiscard]] static State* find(ProcessLocal<ReaderStates>& reader_states) {
     if (!reader_states.is_this_process()) return nullptr;
     auto& all = *reader_states;
     const std::lock_guard guard{all.mutex_};
-    const auto found = all.look_up(all.this_thread_.number());
+    const auto found = all.entry_of_thread(all.this_thread_.number());
     return found == all.states_.end() ? nullptr : found->state.get();
   }
-  /// Returns the state of the calling thread, and assigns one if necessary. Set `ends` if the
+  /// Returns the state of the calling thread, and assigns one if necessary. Set `is_releasing` if the
   /// caller is about to release a read lock. If the thread then holds none, it adopts the read lock
   /// of a finished thread, if there is one, because that thread's guard must have moved here.
-  [[nodiscard]] State& take(bool ends) {
+  [[nodiscard]] State& assign_to_this_thread(bool is_releasing) {
     const auto thread = this_thread_.number();
     const std::lock_guard guard{mutex_};
-    auto found = look_up(thread);
-    if (ends && (found == states_.end() || !found->state->held_lease())) {
+    auto found = entry_of_thread(thread);
+    if (is_releasing && (found == states_.end() || !found->state->held_lease())) {
       const auto left = std::find_if(states_.begin(), states_.end(), [](const Entry& each) {
-        return each.thread != 0 && each.life.expired() && each.state->held_lease();
+        return each.thread != 0 && each.thread_lifetime.expired() && each.state->held_lease();
       });
       if (left != states_.end()) {
         if (found != states_.end()) found->thread = 0;
         found = left;
       }
     }
-    if (found == states_.end()) found = look_up(0);
+    if (found == states_.end()) found = entry_of_thread(0);
     if (found == states_.end()) found = states_.insert(found, {0, {}, make_state()});
-    if (ends) {
+    if (is_releasing) {
       // Another thread may take over an entry whose life has expired. This pointer does not expire
       // during the release, and unlike life_of_this_thread() it never allocates.
-      found->life = weak_from_this();
+      found->thread_lifetime = weak_from_this();
     } else {
-      found->life = system::life_of_this_thread();
+      found->thread_lifetime = system::life_of_this_thread();
     }
     found->thread = thread;
     return *found->state;
   }
   /// Unassigns the calling thread's state, unless it holds a read lock. Does nothing if the thread
   /// has no state, which happens if a callback has already unassigned it.
-  void put_back() noexcept {
+  void unassign_if_idle() noexcept {
     const std::lock_guard guard{mutex_};
-    const auto found = look_up(this_thread_.number());
+    const auto found = entry_of_thread(this_thread_.number());
     if (found != states_.end() && !found->state->held_lease()) found->thread = 0;
   }
   /// Returns the lease of a read lock whose release Redis may not have confirmed yet, or null if
   /// there is none.
   [[nodiscard]] State::LeasePtr unconfirmed_release() {
-    for (std::size_t i = 0; auto* const state = at(i); ++i) {
+    for (std::size_t i = 0; auto* const state = state_at(i); ++i) {
       if (auto lease = state->unconfirmed_release()) return lease;
     }
     return nullptr;
@@ -112,9 +112,9 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   /// server that has not answered one is unlikely to answer the others. The loop uses indices,
   /// because a callback may add a state meanwhile by calling unlock_shared().
   [[nodiscard]] bool close_all(Time until) noexcept {
-    for (std::size_t i = 0; auto* const state = at(i); ++i)
+    for (std::size_t i = 0; auto* const state = state_at(i); ++i)
       state->entry_points().close(*state, Time::clock::now() < until);
-    for (std::size_t i = 0; auto* const state = at(i); ++i) {
+    for (std::size_t i = 0; auto* const state = state_at(i); ++i) {
       if (!state->entry_points().can_be_destroyed(*state, false)) return false;
     }
     return true;
@@ -122,8 +122,8 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
 
  private:
   struct Entry {
-    std::uint64_t thread;            // the number of the assigned thread; 0 if unassigned
-    std::weak_ptr<const void> life;  // expires when the assigned thread finishes
+    std::uint64_t thread;  // the number of the assigned thread; 0 if unassigned
+    std::weak_ptr<const void> thread_lifetime;  // expires when the assigned thread finishes
     std::shared_ptr<State> state;
   };
   using States = std::vector<Entry>;
@@ -131,9 +131,10 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   /// Returns a new reader state that shares the writer's name, options and list of waits. Its
   /// acquisitions take an unconfirmed release of the writer into account.
   [[nodiscard]] std::shared_ptr<State> make_state() const {
-    std::shared_ptr<State> state{new_lock_state(access_, writer_.name(), Options{writer_.options()},
-                                                writer_.local_state().pending_waits),
-                                 writer_.entry_points().destroy};
+    std::shared_ptr<State> state{
+        new_lock_state(backend_arguments_, writer_.name(), Options{writer_.options()},
+                       writer_.local_state().pending_waits),
+        writer_.entry_points().destroy};
     state->shared_lock_hooks.unconfirmed_release = [&writer = writer_] {
       return writer.unconfirmed_release();
     };
@@ -141,19 +142,19 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   }
   /// Returns the state at `index`, or null if `index` is past the end. The pointer stays valid for
   /// the lifetime of this object.
-  [[nodiscard]] State* at(std::size_t index) {
+  [[nodiscard]] State* state_at(std::size_t index) {
     const std::lock_guard guard{mutex_};
     return index < states_.size() ? states_[index].state.get() : nullptr;
   }
   /// Returns the entry that is assigned to the thread with this number, or states_.end() if there
   /// is none. Pass 0 to find an unassigned entry. The caller must hold mutex_.
-  [[nodiscard]] States::iterator look_up(std::uint64_t thread) {
+  [[nodiscard]] States::iterator entry_of_thread(std::uint64_t thread) {
     return std::find_if(states_.begin(), states_.end(),
                         [thread](const Entry& each) { return each.thread == thread; });
   }
 
   const CallingThread this_thread_{};
-  const BackendArguments access_;
+  const BackendArguments backend_arguments_;
   const State& writer_;  // the writer's state, which outlives all reader states in use
   std::mutex mutex_;     // guards what is below
   States states_;
@@ -164,16 +165,17 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
 /// ownership of all reader states, because a callback may destroy the SharedLock meanwhile.
 class ThreadReaderGuard : Pinned {
  public:
-  /// Finds or assigns the calling thread's reader state. Set `ends` if the caller is about to
+  /// Finds or assigns the calling thread's reader state. Set `is_releasing` if the caller is about to
   /// release a read lock. A thread that holds none then adopts the read lock of a finished thread.
-  explicit ThreadReaderGuard(ProcessLocal<ReaderStates>& reader_states, bool ends = false)
-      : all_(reader_states->weak_from_this().lock()), state_(all_->take(ends)) {}
-  ~ThreadReaderGuard() { all_->put_back(); }
+  explicit ThreadReaderGuard(ProcessLocal<ReaderStates>& reader_states, bool is_releasing = false)
+      : reader_states_(reader_states->weak_from_this().lock()),
+        state_(reader_states_->assign_to_this_thread(is_releasing)) {}
+  ~ThreadReaderGuard() { reader_states_->unassign_if_idle(); }
   [[nodiscard]] ReaderStates::State& operator*() const noexcept { return state_; }
   [[nodiscard]] ReaderStates::State* operator->() const noexcept { return &state_; }
 
  private:
-  const std::shared_ptr<ReaderStates> all_;
+  const std::shared_ptr<ReaderStates> reader_states_;
   ReaderStates::State& state_;
 };
 
