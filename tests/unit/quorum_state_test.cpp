@@ -222,14 +222,14 @@ TEST_F(WaiterOnNodes, KeepsItsPositionIfItsReadsMeetHandOffs) {
   read({"", "", ""}, leases.next_advance_at());
   read({"fourth", "", ""}, leases.next_advance_at());
   read({"fourth", "fourth", "fourth"}, leases.next_advance_at());
-  EXPECT_EQ(leases.waiter().queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_node_index(), 0U);
   EXPECT_EQ(leases.next_request_at(), Time::max()) << "nothing is released";
 }
 
 TEST_F(WaiterOnNodes, KeepsItsPositionDuringTheClaimOfAPausedWaiter) {
   (void)queue();
   for (const auto left : {4s, 3s}) read({"paused", "", ""}, leases.next_advance_at(), left);
-  EXPECT_EQ(leases.waiter().queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_node_index(), 0U);
 }
 
 TEST_F(WaiterOnNodes, LeavesTheQueueIfALeftoverKeyBlocksIt) {
@@ -249,16 +249,16 @@ TEST_F(WaiterOnNodes, ReadsANodeAgainThatWasDown) {
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
   ASSERT_EQ(leases.take_request(1, start + 1ms).kind, Kind::blpop_then_set);
   read({"another", "another", "another"}, start + 3001ms);
-  EXPECT_EQ(leases.waiter().queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_node_index(), 0U);
 }
 
 TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWait) {
   leases.on_failure(0, queue(), true, start + 2ms);
   read({"another", "another", "another"}, start + 2ms);
-  ASSERT_EQ(leases.waiter().queued_at(), 1U);
+  ASSERT_EQ(leases.waiter().queued_node_index(), 1U);
   ASSERT_EQ(leases.take_request(1, start + 2ms).kind, Kind::blpop_then_set);
   read({"another", "another", "another"}, start + 3002ms);
-  EXPECT_EQ(leases.waiter().queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_node_index(), 0U);
 }
 
 TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften) {
@@ -266,7 +266,7 @@ TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften)
   auto now = start + 2ms;
   for (; now < start + 10s; now += 1s) {
     read({"another", "another", "another"}, now);
-    if (leases.waiter().queued_at() == 0) break;
+    if (leases.waiter().queued_node_index() == 0) break;
     answer(1, leases.take_request(1, now), refusal, now + 1s);
   }
   EXPECT_EQ(now, start + 3002ms);
@@ -275,10 +275,10 @@ TEST_F(WaiterOnNodes, ReturnsToANodeThatHasRefusedItsWaitAlthoughItIsWokenOften)
 TEST_F(WaiterOnNodes, AwaitsTheConnectionToTheFirstNodeOnlyBriefly) {
   leases.set_reachability(0, QuorumState::Reachability::connecting, {});
   for (std::size_t i = 1; i < 3; ++i) answer(i, asked[i], refusal, start + 1ms);
-  EXPECT_EQ(leases.waiter().queued_at(), redis_lock::detail::no_node);
+  EXPECT_EQ(leases.waiter().queued_node_index(), redis_lock::detail::no_node);
   ASSERT_EQ(leases.next_advance_at(), start + 21ms);
   leases.advance(start + 21ms);
-  EXPECT_EQ(leases.waiter().queued_at(), 1U);
+  EXPECT_EQ(leases.waiter().queued_node_index(), 1U);
 }
 
 TEST_F(WaiterOnNodes, DoesNotKeepAKeyForANodeThatNeverConnects) {
@@ -295,7 +295,7 @@ TEST_F(WaiterOnNodes, MovesWhenAnEarlierNodeAnswersLate) {
   ASSERT_EQ(leases.take_request(0, start + 30ms).kind, Kind::release);
   ASSERT_EQ(leases.take_request(1, start + 30ms).kind, Kind::blpop_then_set);
   answer(0, leases.take_request(0, start + 30ms), refusal, start + 40ms);
-  EXPECT_EQ(leases.waiter().queued_at(), 0U);
+  EXPECT_EQ(leases.waiter().queued_node_index(), 0U);
 }
 
 TEST_F(WaiterOnNodes, KeepsItsTurnWhileTheReleaseIsUnderWay) {
@@ -318,7 +318,7 @@ TEST_F(WaiterOnNodes, WakesNoWaiterWithAKeyThatTheHolderLacks) {
   const auto release = leases.take_request(0, start + 1300ms);
   EXPECT_EQ(release.kind, Kind::release);
   EXPECT_FALSE(release.wakes_next_waiter);
-  EXPECT_EQ(leases.waiter().queued_at(), 1U);
+  EXPECT_EQ(leases.waiter().queued_node_index(), 1U);
 }
 
 TEST_F(WaiterOnNodes, ThatTriesOnceYieldsOnlyToAFreshClaim) {

@@ -31,7 +31,7 @@ REDIS_LOCK_DEFINITION EntryPoints<ClientState> EntryPoints<ClientState>::of_this
     return connection.exchange(commands);
   };
   return {create, &ClientState::run_inline<FunctionRef<bool(Connection&)>>, send,
-          &Connection::check_alive, &ClientState::survive_exit};
+          &Connection::check_alive, &ClientState::keep_alive_if_exiting};
 }
 
 }  // namespace detail
@@ -44,7 +44,7 @@ REDIS_LOCK_DEFINITION Client::Client(const char* uri)
     : Client((detail::require(uri != nullptr, "uri must not be null"), Endpoint::parse(uri))) {}
 
 REDIS_LOCK_DEFINITION Client::~Client() {
-  if (state_) state_->entry_points().survive_exit(state_);
+  if (state_) state_->entry_points().keep_alive_if_exiting(state_);
 }
 
 REDIS_LOCK_DEFINITION Stats Client::stats() const { return state_->counters()->snapshot(); }

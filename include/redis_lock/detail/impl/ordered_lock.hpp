@@ -63,7 +63,7 @@ class OrderedLock {
         acquire_(&acquire_as<Backend>),
         unlock_(&unlock_as<Backend>),
         throw_if_lost_(&throw_if_lost_as<Backend>),
-        throw_if_held_by_caller_(&refuse_holder_as<Backend>) {}
+        throw_if_held_by_caller_(&throw_if_held_by_caller_as<Backend>) {}
 
   /// Returns the name of the lock, which is the first sort key.
   [[nodiscard]] const std::string& name() const noexcept { return *name_; }
@@ -111,7 +111,7 @@ class OrderedLock {
     static_cast<BasicLock<Backend>*>(lock)->throw_if_lost();
   }
   template <class Backend>
-  static void refuse_holder_as(void* lock, const char* operation) {
+  static void throw_if_held_by_caller_as(void* lock, const char* operation) {
     static_cast<BasicLock<Backend>*>(lock)->throw_if_held_by_caller(operation);
   }
 

@@ -87,10 +87,10 @@ class BlockingAcquisition : Pinned {
   }
 
   [[nodiscard]] AcquireArguments<Backend> make_arguments(const Deadline& retry_deadline,
-                                                         AwaitedValue* awaited) const {
+                                                         AwaitedValue* awaited_value) const {
     auto arguments = state_.make_arguments(deadline_, retry_deadline);
     arguments.cancellation = cancellation_;
-    arguments.awaited = awaited;
+    arguments.awaited_value = awaited_value;
     return arguments;
   }
 
@@ -109,7 +109,7 @@ class BlockingAcquisition : Pinned {
   void on_result(bool is_granted, LeasePtr lease, const AcquireArguments<Backend>& arguments) {
     state_.outage.clear();
     contended_ = contended_ || arguments.contended;
-    if (arguments.awaited && arguments.awaited->found) {
+    if (arguments.awaited_value && arguments.awaited_value->found) {
       end_reporter_->record_success();
       status_ = CallStatus::ended_without_lock;
     } else if (is_granted) {

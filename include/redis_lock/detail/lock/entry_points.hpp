@@ -75,7 +75,7 @@ struct EntryPoints<ClientState> {
                                      const FunctionRef<bool(Connection&)>& work);
   Replies (*exchange)(Connection&, const Commands&);
   void (Connection::*check_alive)();
-  void (*survive_exit)(const std::shared_ptr<ClientState>&) noexcept;
+  void (*keep_alive_if_exiting)(const std::shared_ptr<ClientState>&) noexcept;
 
   /// Returns the table of this copy of the library. Defined in impl/client.hpp.
   [[nodiscard]] static EntryPoints of_this_copy() noexcept;
@@ -87,7 +87,7 @@ struct EntryPoints<ClientState> {
 /// copy of redis_lock, because their types are compared by address. So there, each copy calls its
 /// own functions, and each source file compiles them.
 template <class State>
-[[nodiscard]] EntryPoints<State> for_calling_copy(
+[[nodiscard]] EntryPoints<State> entry_points_to_call(
     [[maybe_unused]] const EntryPoints<State>& stored) noexcept {
 #ifdef _LIBCPP_VERSION
   return EntryPoints<State>::of_this_copy();

@@ -41,7 +41,7 @@ struct RenewalFailure {
 
   /// Sets `event.error` to the error code of the latest failed renewal, and `event.failing_since`
   /// to the time at which renewals began to fail.
-  void add_to(Event& event) const noexcept {
+  void copy_into_event(Event& event) const noexcept {
     event.error = make_error_code(code);
     event.failing_since = to_steady(failing_since);
   }

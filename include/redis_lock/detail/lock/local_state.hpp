@@ -41,12 +41,12 @@ struct AcquireArguments {
   const Deadline& retry_deadline;  // when to stop retrying if Redis is unreachable
   Cancellation* cancellation;      // ends the wait early; may be null
   IdSource& ids;
-  typename Backend::ReusedState& reused;
+  typename Backend::ReusedState& reused_state;
   /// An earlier acquisition of this lock object whose release Redis may not have confirmed yet, or
   /// null if there is none.
   std::shared_ptr<Lease> unconfirmed_release;
   /// A value whose appearance in Redis also ends the wait, or null if there is none.
-  AwaitedValue* awaited;
+  AwaitedValue* awaited_value;
   bool contended = false;     // output: another acquisition held or wanted the lock
   Time outage_since = never;  // see OperationLimits::outage_since
 };
@@ -102,7 +102,7 @@ struct LocalState {
   Gate gate;
   // Only the caller inside the gate uses the following five members.
   IdSource ids{options.id.empty() ? options.id_prefix : options.id + id_separator};
-  typename Backend::ReusedState reused;
+  typename Backend::ReusedState reused_state;
   QueueOutage outage;
   /// True if the previous holder has handed `latest_lease` to the next caller that enters the gate.
   bool is_handoff_pending = false;
@@ -158,7 +158,7 @@ struct LocalState {
     if (!std::exchange(is_handoff_pending, false)) return std::nullopt;
     const auto now = Time::clock::now();
     if (has_lease_for_handoff(now)) {
-      latest_lease->end_counted.store(false, std::memory_order_relaxed);  // set by the hand-off
+      latest_lease->is_end_counted.store(false, std::memory_order_relaxed);  // set by the hand-off
       return now;
     }
     try {
@@ -173,8 +173,8 @@ struct LocalState {
     const PthreadCancelGuard no_cancellation;
     if (accept_handoff(may_block)) {
       stop_renewing(*latest_lease);
-      latest_lease->end_counted = true;
-      backend.abandon(*latest_lease, reused);
+      latest_lease->is_end_counted = true;
+      backend.abandon(*latest_lease, reused_state);
     }
     gate.leave();
   }
@@ -190,14 +190,15 @@ struct LocalState {
   [[nodiscard]] std::shared_ptr<Lease> unconfirmed_release() const {
     auto other =
         shared_lock_hooks.unconfirmed_release ? shared_lock_hooks.unconfirmed_release() : nullptr;
-    if (!latest_lease || !latest_lease->release_deferred || latest_lease->end_counted) return other;
+    if (!latest_lease || !latest_lease->release_deferred || latest_lease->is_end_counted)
+      return other;
     if (other && other->held_since.load() > latest_lease->held_since.load()) return other;
     return latest_lease;
   }
   /// Returns the arguments for Backend::acquire(), with no cancellation and no awaited value.
   [[nodiscard]] AcquireArguments<Backend> make_arguments(const Deadline& deadline,
                                                          const Deadline& retry_deadline) {
-    return {deadline, retry_deadline, nullptr, ids, reused, unconfirmed_release(), nullptr};
+    return {deadline, retry_deadline, nullptr, ids, reused_state, unconfirmed_release(), nullptr};
   }
   /// Applies the failure of an earlier caller in the queue to the caller that is now inside the
   /// gate, whose call began at `called`. Throws that Failure if the caller has spent all of its
@@ -227,7 +228,7 @@ struct LocalState {
     try {
       if (renewer_if_needed) renewer_if_needed->track_lease(lease);
     } catch (const std::exception&) {  // out of memory
-      backend.abandon(*lease, reused);
+      backend.abandon(*lease, reused_state);
       throw;
     }
     handoffs_in_a_row = 0;
@@ -270,7 +271,7 @@ struct LocalState {
     auto& lease = *latest_lease;
     const auto now = Time::clock::now();
     if (!has_lease_for_handoff(now)) return false;
-    const bool was_lost = lease.end_counted.exchange(true, std::memory_order_relaxed);
+    const bool was_lost = lease.is_end_counted.exchange(true, std::memory_order_relaxed);
     const auto held_for = lease.held_for(now);
     const auto reported = dispatcher->has_on_event ? latest_lease : nullptr;
     ++handoffs_in_a_row;
@@ -282,7 +283,7 @@ struct LocalState {
     if (is_inside && is_passed) gate.leave();
     // `latest_lease` may now be a later acquisition that another thread has handed off. Releasing
     // that one also ends this thread's turn.
-    if (!is_passed) latest_lease->end_counted = was_lost;
+    if (!is_passed) latest_lease->is_end_counted = was_lost;
     const bool has_ended = is_passed && !was_lost;
     if (has_ended) dispatcher->counters().ended(Event::Kind::released, held_for);
     finish_handoff();  // from here, the next holder may destroy the lock object, as with std::mutex
@@ -296,11 +297,11 @@ struct LocalState {
   std::optional<Event::Kind> release(const LeasePtr& lease, bool may_block) {
     stop_renewing(*lease);
     try {
-      return backend.release(lease, reused, may_block);
+      return backend.release(lease, reused_state, may_block);
     } catch (const Failure& failure) {
       throw error_of("unlock", dispatcher->name(), failure);
     } catch (const std::exception&) {  // out of memory
-      backend.abandon(*lease, reused);
+      backend.abandon(*lease, reused_state);
       throw;
     }
   }

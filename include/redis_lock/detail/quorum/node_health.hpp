@@ -57,7 +57,7 @@ class NodeHealth final : public ReplyObserver {
                       Failure::Kind kind) noexcept {
     try {
       const std::lock_guard guard{mutex_};
-      auto& record = failures_[index(request)];
+      auto& record = failures_[index_of(request)];
       record = Record{record ? record->failing_since : Time::clock::now(), code, text, kind};
       has_failures_ = true;
     } catch (const std::exception&) {  // out of memory: the failure is not recorded
@@ -70,8 +70,8 @@ class NodeHealth final : public ReplyObserver {
   void record_success(RequestKind request) noexcept {
     if (!has_failures_) return;
     const std::lock_guard guard{mutex_};
-    failures_[index(request)].reset();
-    if (request == RequestKind::release) failures_[index(RequestKind::extend)].reset();
+    failures_[index_of(request)].reset();
+    if (request == RequestKind::release) failures_[index_of(RequestKind::extend)].reset();
     for (auto& failure : failures_) {
       if (request == RequestKind::vote && failure && failure->kind == Failure::Kind::transient)
         failure.reset();
@@ -101,7 +101,7 @@ class NodeHealth final : public ReplyObserver {
   /// Returns the recorded failure to connect, or a generic timeout message if none is recorded.
   [[nodiscard]] Failure connect_failure() const {
     const std::lock_guard guard{mutex_};
-    if (const auto& failure = failures_[index(RequestKind::connect)])
+    if (const auto& failure = failures_[index_of(RequestKind::connect)])
       return {failure->code, failure->text, failure->kind};
     return {errc::connection_failed, "no connection within the timeout", Failure::Kind::transient};
   }
@@ -131,7 +131,7 @@ class NodeHealth final : public ReplyObserver {
       "extending: ",  "releasing: "};
 
   /// Returns the position of this kind of request in `failures_` and in `message_prefixes`.
-  [[nodiscard]] static constexpr std::size_t index(RequestKind request) noexcept {
+  [[nodiscard]] static constexpr std::size_t index_of(RequestKind request) noexcept {
     return static_cast<std::size_t>(request);
   }
 

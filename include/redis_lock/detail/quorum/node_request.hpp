@@ -40,17 +40,17 @@ class AcquisitionId {
 
   void regenerate(const IdSource& source) {
     text_ = with_set_number(source.next(), 0);
-    repeated_sets_ = 0;
+    repeated_set_count_ = 0;
   }
   /// Returns the id for a SET on a node whose latest SET had the id `previous`.
   [[nodiscard]] std::string id_for_next_set(std::string_view previous) {
     const bool is_repeated = without_set_number(previous) == without_set_number(text_);
-    return is_repeated ? with_set_number(text_, ++repeated_sets_) : text_;
+    return is_repeated ? with_set_number(text_, ++repeated_set_count_) : text_;
   }
 
  private:
   std::string text_;
-  std::uint32_t repeated_sets_ = 0;
+  std::uint32_t repeated_set_count_ = 0;
 };
 
 /// One request about a lock to one node.

@@ -82,7 +82,7 @@ class QuorumChannels : Pinned {
     }
     const auto until =
         std::max(lease->is_lost() ? Time::min() : quorum.release_awaits_first_node_until(),
-                 awaits_connections_until(*lease, now));
+                 release_awaits_connections_until(*lease, now));
     if (now < until) return std::min(due, until);
     queue_releases(lease);
     return std::nullopt;
@@ -220,7 +220,7 @@ class QuorumChannels : Pinned {
   /// Returns the time until which a release waits for connections to nodes that have the key and
   /// seem to work. The program may exit right after its unlock(), and these nodes would then keep
   /// the key.
-  [[nodiscard]] Time awaits_connections_until(const QuorumLease& lease, Time now) const {
+  [[nodiscard]] Time release_awaits_connections_until(const QuorumLease& lease, Time now) const {
     auto until = Time::min();
     for (std::size_t i = 0; i < node_count_; ++i) {
       if (lease.quorum.nodes()[i].reachability != NodeView::Reachability::connecting ||

@@ -210,7 +210,7 @@ class QuorumState : Pinned {
       const auto lease = node.key.requested_lease();
       return {Kind::release, std::move(abandoned), now, lease, {}, false, wakes_next_waiter};
     }
-    if (phase_ == Phase::acquiring && waiter_.is_reading(i)) {
+    if (phase_ == Phase::acquiring && waiter_.is_next_request_a_read(i)) {
       node.read_state = NodeView::ReadState::sent;
       return {Kind::read_holder, id(), now};
     }

@@ -82,7 +82,7 @@ class QuorumWaiter {
     } else if (stage_ == Stage::voting) {
       decide_on_votes(now);
     }
-    if (queued_at() != no_node) recheck_queue_choice(now);
+    if (queued_node_index() != no_node) recheck_queue_choice(now);
     return result_;
   }
   [[nodiscard]] Time next_decision_at() const noexcept { return next_decision_at_; }
@@ -102,11 +102,11 @@ class QuorumWaiter {
     return node.other_id.empty() || node.must_retry_set ? node.retry_at : never;
   }
   /// Returns whether the next request to node `i` is a read.
-  [[nodiscard]] bool is_reading(std::size_t i) const noexcept {
+  [[nodiscard]] bool is_next_request_a_read(std::size_t i) const noexcept {
     return stage_ != Stage::voting && !is_blpop_due(i);
   }
   [[nodiscard]] bool is_blpop_due(std::size_t i) const noexcept {
-    return i == queued_at() && !has_blpop_ended_ && !nodes_[i].is_write_pending();
+    return i == queued_node_index() && !has_blpop_ended_ && !nodes_[i].is_write_pending();
   }
   [[nodiscard]] milliseconds blpop_timeout(Time now) const {
     return std::clamp<milliseconds>(time_until(deadline_, now), milliseconds{1},
@@ -149,7 +149,7 @@ class QuorumWaiter {
 
   /// Returns the node at which the waiter is queued, or no_node. A WaitMonitor must wake the waiter
   /// there when a lease expires.
-  [[nodiscard]] std::size_t queued_at() const noexcept {
+  [[nodiscard]] std::size_t queued_node_index() const noexcept {
     return result_ == Result::undecided && stage_ == Stage::queued ? queue_node_ : no_node;
   }
   /// Returns whether any node has refused the key, or has shown another id.
@@ -322,11 +322,11 @@ class QuorumWaiter {
         return restart_with_new_id(Stage::reading, next_try_at(now));
       }
     }
-    queue_at(node, now);
+    queue_at_node(node, now);
   }
   /// Releases all keys, and makes the BLPOP at node `i` due. What is known about the nodes stays
   /// valid until the next round.
-  void queue_at(std::size_t i, Time now) {
+  void queue_at_node(std::size_t i, Time now) {
     // A rival that has outlasted a hand-off holds the lock, and only lacks the waiter's nodes. If
     // the releases woke other waiters, these would pass the keys around and keep the holder out.
     abandon_all_keys(stage_ != Stage::voting || !has_outlasted_hand_off(now));
@@ -398,7 +398,7 @@ class QuorumWaiter {
       }
       if (node < queue_node_ || rivals.is_leftover(queue_node_) ||
           has_outlasted_hand_off(round_began_at_)) {
-        if (node != no_node && node != queue_node_) queue_at(node, now);
+        if (node != no_node && node != queue_node_) queue_at_node(node, now);
         if (is_free) {
           disagreement_ = {};
           return restart_with_new_id(Stage::voting, now);
@@ -465,7 +465,7 @@ class QuorumWaiter {
     return node.key.exists() && !node.key.is_claim() && node.key.certain_until() - now > least;
   }
   /// Returns whether the node still has to reply in this round, or to extend the waiter's key.
-  [[nodiscard]] bool is_undecided(const NodeView& node, Time now) const {
+  [[nodiscard]] bool is_node_undecided(const NodeView& node, Time now) const {
     return node.key.exists() ? !has_usable_grant(node, now) : !node.is_holder_known();
   }
   [[nodiscard]] Tally tally(Time now) const {
@@ -473,10 +473,11 @@ class QuorumWaiter {
     for (const auto& node : nodes_) {
       if (!node.other_id.empty()) {
         ++tally.held_by_others;
-      } else if (!is_undecided(node, now)) {
+      } else if (!is_node_undecided(node, now)) {
         ++tally.granted_or_free;
       }
-      if (!is_undecided(node, now) && !node.must_retry_set && node.key.pending_write() != Kind::set)
+      if (!is_node_undecided(node, now) && !node.must_retry_set &&
+          node.key.pending_write() != Kind::set)
         continue;
       if (node.is_expected_soon()) {
         ++tally.replying_soon;
@@ -496,7 +497,7 @@ class QuorumWaiter {
   /// Returns false while a reply of `arbiter`, or of an earlier node, may soon change the choice.
   [[nodiscard]] bool is_arbiter_known(std::size_t arbiter, Time now) const {
     for (std::size_t i = 0; i < nodes_.size() && i <= arbiter; ++i) {
-      if (nodes_[i].is_responsive() && is_undecided(nodes_[i], now)) return false;
+      if (nodes_[i].is_responsive() && is_node_undecided(nodes_[i], now)) return false;
     }
     return true;
   }

@@ -57,7 +57,7 @@ class Rivals {
   }
   [[nodiscard]] std::size_t count_keys_of(std::string_view acquisition) const {
     return count_nodes_where(
-        [&](std::size_t i) { return rival_has_key(i) && rival_at(i) == acquisition; });
+        [&](std::size_t i) { return rival_has_key(i) && rival_on_node(i) == acquisition; });
   }
   /// Returns whether the waiter knows its rivals well enough to choose a queue. Returns true if no
   /// rival has been found, if no further reply is expected soon, if a rival has a majority, or if
@@ -69,9 +69,10 @@ class Rivals {
     const auto taken = count_nodes_where([this](std::size_t i) { return rival_has_key(i); });
     if (taken == 0 || count_nodes_where(is_expected) == 0) return true;
     const auto has_majority = [this](std::size_t i) {
-      return count_keys_of_rival_at(i) >= majority_of(nodes_.size());
+      return count_keys_of_rival_on_node(i) >= majority_of(nodes_.size());
     };
-    return first_node_where(has_majority) != no_node || count_keys_of_rival_at(arbiter()) == taken;
+    return first_node_where(has_majority) != no_node ||
+           count_keys_of_rival_on_node(arbiter()) == taken;
   }
 
   /// Returns the index of the first node that permits BLPOP and on which a rival has the key, or
@@ -127,7 +128,7 @@ class Rivals {
   Time update_minority_keys(Time asked_at, Time now) {
     auto read_at = never;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
-      if (is_minority_key(i) && count_keys_of_rival_at(i) >= majority_of(nodes_.size()))
+      if (is_minority_key(i) && count_keys_of_rival_on_node(i) >= majority_of(nodes_.size()))
         minority_keys_[i] = {};
       if (!rival_has_key(i) || may_have_majority(i) || is_leftover(i)) continue;
       minority_keys_.resize(nodes_.size());
@@ -161,21 +162,21 @@ class Rivals {
 
   /// Returns an empty text if node `i` has no other id. A placeholder of Options::min_hold counts
   /// as the id that left it.
-  [[nodiscard]] std::string_view rival_at(std::size_t i) const {
+  [[nodiscard]] std::string_view rival_on_node(std::size_t i) const {
     std::string_view id = nodes_[i].other_id;
     if (is_placeholder(id)) id.remove_suffix(placeholder_suffix.size());
     return without_set_number(id);
   }
   /// Returns 0 if node `i` has no rival, or if `i` is no_node.
-  [[nodiscard]] std::size_t count_keys_of_rival_at(std::size_t i) const {
-    return rival_has_key(i) ? count_keys_of(rival_at(i)) : 0;
+  [[nodiscard]] std::size_t count_keys_of_rival_on_node(std::size_t i) const {
+    return rival_has_key(i) ? count_keys_of(rival_on_node(i)) : 0;
   }
   /// Returns whether the rival of node `i` would have a majority if it also had the key on all
   /// nodes whose state is unknown. Returns false if node `i` has no rival.
   [[nodiscard]] bool may_have_majority(std::size_t i) const {
     const auto is_unknown = [this](std::size_t each) { return !nodes_[each].is_holder_known(); };
-    return rival_has_key(i) &&
-           count_keys_of_rival_at(i) + count_nodes_where(is_unknown) >= majority_of(nodes_.size());
+    return rival_has_key(i) && count_keys_of_rival_on_node(i) + count_nodes_where(is_unknown) >=
+                                   majority_of(nodes_.size());
   }
   /// Returns the first node of the rival that most likely holds the lock, or no_node if no rival
   /// can have a majority.
@@ -183,7 +184,7 @@ class Rivals {
     auto best = no_node;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
       if (can_queue_at(i) && may_have_majority(i) &&
-          count_keys_of_rival_at(i) > count_keys_of_rival_at(best))
+          count_keys_of_rival_on_node(i) > count_keys_of_rival_on_node(best))
         best = i;
     }
     return best;
