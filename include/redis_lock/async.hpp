@@ -25,6 +25,17 @@
 
 namespace redis_lock {
 
+class Waiting;
+
+namespace detail {
+template <class L, class Done>
+[[nodiscard]] Waiting start_callback_wait(L& lock, Time deadline, Done done);
+
+/// Enables an overload only if `Done` is callable as the callback of a wait for a lock of type `L`.
+template <class L, class Done>
+using IfReceives = std::enable_if_t<std::is_invocable_v<Done&, const Error*, std::unique_lock<L>>>;
+}  // namespace detail
+
 /// Handle for one wait that async_lock() has begun. Copies refer to the same wait. Destroying them
 /// has no effect.
 class Waiting {
@@ -42,12 +53,67 @@ class Waiting {
   }
 
  private:
-  friend class detail::AsyncAccess;
+  template <class L, class Done>
+  friend Waiting detail::start_callback_wait(L&, detail::Time, Done);
   explicit Waiting(std::weak_ptr<detail::PendingAcquisition> wait) noexcept
       : wait_(std::move(wait)) {}
 
   std::weak_ptr<detail::PendingAcquisition> wait_;
 };
+
+/// Starts waiting for the lock, and returns immediately. L is Lock, QuorumLock, Semaphore,
+/// ReadLock, SharedLock (for writing), or FakeLock.
+///
+/// `done(const Error* error, std::unique_lock<L> guard)` is called once, when the wait ends. On
+/// success, the guard holds the lock. After a failure, `error` is set and the guard is empty. After
+/// a cancellation, `error` is null and the guard is empty.
+///
+/// Waits need no threads of their own: one thread of the Client serves all of them. Each wait does
+/// need a connection to Redis, and so a file descriptor, like a waiting thread. With a QuorumLock,
+/// it needs one for each node.
+///
+///     async_lock(lock, [](const Error* error, std::unique_lock<Lock> guard) {
+///       if (guard) work();
+///     });
+///
+/// **The callback** runs on a callback thread of the Client: see Options::on_lost. However long it
+/// takes, it delays no other callback. Its exceptions are ignored. `error` is valid only during the
+/// call. If no thread can be started for a whole lease, the lock is released, and acquired again
+/// later.
+///
+/// **The holder** is not a thread. Any thread may unlock, and a lock() in the thread that got the
+/// callback waits instead of throwing a deadlock error. For a lock that was acquired
+/// asynchronously, unlock() does not wait for Redis, and neither does the guard. Errors go to
+/// Options::on_error, if they occur before ~Lock() finishes. unlock(std::error_code&) does wait.
+///
+/// **Order.** Threads and callbacks that share one lock object queue for it in order of arrival.
+///
+/// **~Lock()** cancels the wait. The callback is called without the lock, possibly after ~Lock()
+/// has returned. If a callback is running, ~Lock() waits until it returns, unless the callback
+/// itself destroys the lock. Waits that this callback starts are cancelled too. So do not destroy
+/// the lock while you hold a mutex that the callback takes: that would deadlock.
+///
+/// **Memory.** If memory runs out during the wait, `error` has the code errc::connection_failed,
+/// provided that enough memory is left for an Error.
+///
+/// **fork().** The child gets no callbacks of its parent's waits.
+///
+/// Options, stats and events work as with lock(). Throws std::invalid_argument if `done` is null,
+/// or if the lock uses a borrowed context. Throws Error with errc::no_thread if a thread of the
+/// Client cannot be started. After an exception, `done` is not called.
+template <class L, class Done, class = detail::IfReceives<L, Done>>
+Waiting async_lock(L& lock, Done done) {
+  return detail::start_callback_wait(lock, detail::never, std::move(done));
+}
+
+/// Starts waiting for the lock like async_lock(), but for at most `limit`. After a timeout, `done`
+/// gets an empty guard and no error. Accepts any duration: with a zero or negative duration it
+/// tries once, and with a huge duration it waits without limit.
+template <class L, class Rep, class Period, class Done, class = detail::IfReceives<L, Done>>
+Waiting async_lock_for(L& lock, const std::chrono::duration<Rep, Period>& limit, Done done) {
+  return detail::start_callback_wait(lock, detail::after(detail::Time::clock::now(), limit),
+                                     std::move(done));
+}
 
 namespace detail {
 
@@ -104,74 +170,16 @@ class AsyncAccess {
       L& lock, Time deadline, std::shared_ptr<WaitReceiver> receiver) {
     return lock.begin_to_wait(deadline, std::move(receiver));
   }
-  template <class L, class Done>
-  [[nodiscard]] static Waiting wait(L& lock, Time deadline, Done done) {
-    if (is_null(done)) throw std::invalid_argument("redis_lock: done must not be null");
-    return Waiting{
-        begin(lock, deadline, std::make_shared<CallbackReceiver<L, Done>>(lock, std::move(done)))};
-  }
 };
 
-/// Enables an overload only if `Done` is callable as the callback of a wait for a lock of type `L`.
 template <class L, class Done>
-using IfReceives = std::enable_if_t<std::is_invocable_v<Done&, const Error*, std::unique_lock<L>>>;
+Waiting start_callback_wait(L& lock, Time deadline, Done done) {
+  if (is_null(done)) throw std::invalid_argument("redis_lock: done must not be null");
+  auto receiver = std::make_shared<CallbackReceiver<L, Done>>(lock, std::move(done));
+  return Waiting{AsyncAccess::begin(lock, deadline, std::move(receiver))};
+}
 
 }  // namespace detail
-
-/// Starts waiting for the lock, and returns immediately. L is Lock, QuorumLock, Semaphore,
-/// ReadLock, SharedLock (for writing), or FakeLock.
-///
-/// `done(const Error* error, std::unique_lock<L> guard)` is called once, when the wait ends. On
-/// success, the guard holds the lock. After a failure, `error` is set and the guard is empty. After
-/// a cancellation, `error` is null and the guard is empty.
-///
-/// Waits need no threads of their own: one thread of the Client serves all of them. Each wait does
-/// need a connection to Redis, and so a file descriptor, like a waiting thread. With a QuorumLock,
-/// it needs one for each node.
-///
-///     async_lock(lock, [](const Error* error, std::unique_lock<Lock> guard) {
-///       if (guard) work();
-///     });
-///
-/// **The callback** runs on a callback thread of the Client: see Options::on_lost. However long it
-/// takes, it delays no other callback. Its exceptions are ignored. `error` is valid only during the
-/// call. If no thread can be started for a whole lease, the lock is released, and acquired again
-/// later.
-///
-/// **The holder** is not a thread. Any thread may unlock, and a lock() in the thread that got the
-/// callback waits instead of throwing a deadlock error. For a lock that was acquired
-/// asynchronously, unlock() does not wait for Redis, and neither does the guard. Errors go to
-/// Options::on_error, if they occur before ~Lock() finishes. unlock(std::error_code&) does wait.
-///
-/// **Order.** Threads and callbacks that share one lock object queue for it in order of arrival.
-///
-/// **~Lock()** cancels the wait. The callback is called without the lock, possibly after ~Lock()
-/// has returned. If a callback is running, ~Lock() waits until it returns, unless the callback
-/// itself destroys the lock. Waits that this callback starts are cancelled too. So do not destroy
-/// the lock while you hold a mutex that the callback takes: that would deadlock.
-///
-/// **Memory.** If memory runs out during the wait, `error` has the code errc::connection_failed,
-/// provided that enough memory is left for an Error.
-///
-/// **fork().** The child gets no callbacks of its parent's waits.
-///
-/// Options, stats and events work as with lock(). Throws std::invalid_argument if `done` is null,
-/// or if the lock uses a borrowed context. Throws Error with errc::no_thread if a thread of the
-/// Client cannot be started. After an exception, `done` is not called.
-template <class L, class Done, class = detail::IfReceives<L, Done>>
-Waiting async_lock(L& lock, Done done) {
-  return detail::AsyncAccess::wait(lock, detail::never, std::move(done));
-}
-
-/// Starts waiting for the lock like async_lock(), but for at most `limit`. After a timeout, `done`
-/// gets an empty guard and no error. Accepts any duration: with a zero or negative duration it
-/// tries once, and with a huge duration it waits without limit.
-template <class L, class Rep, class Period, class Done, class = detail::IfReceives<L, Done>>
-Waiting async_lock_for(L& lock, const std::chrono::duration<Rep, Period>& limit, Done done) {
-  return detail::AsyncAccess::wait(lock, detail::after(detail::Time::clock::now(), limit),
-                                   std::move(done));
-}
-
 }  // namespace redis_lock
 
 #ifndef REDIS_LOCK_SEPARATE_COMPILATION

@@ -31,6 +31,48 @@
 
 namespace redis_lock {
 namespace detail {
+template <class Post>
+struct ResumeOn;
+template <class L, class Limit, class Post>
+class LockAwaiter;
+}  // namespace detail
+
+/// Creates the last argument of async_lock() in a coroutine. `post(function)` must schedule the
+/// function on the event loop that is to resume the coroutine. `post` is called on a callback
+/// thread, and must not throw. Throws std::invalid_argument if `post` is null.
+template <class Post>
+[[nodiscard]] detail::ResumeOn<Post> resume_on(Post post) {
+  if (detail::is_null(post)) throw std::invalid_argument("redis_lock: post must not be null");
+  return {std::move(post)};
+}
+
+/// Waits for the lock like async_lock(), but for at most `limit`. After a timeout, the guard is
+/// empty. Accepts any duration: with a zero or negative duration it tries once.
+template <class L, class Rep, class Period, class Post>
+[[nodiscard]] auto async_lock_for(L& lock, const std::chrono::duration<Rep, Period>& limit,
+                                  detail::ResumeOn<Post> loop) {
+  return detail::LockAwaiter<L, std::chrono::duration<Rep, Period>, Post>{lock, limit,
+                                                                          std::move(loop.post)};
+}
+
+/// Returns an awaitable that waits for the lock without blocking a thread:
+///
+///     std::unique_lock guard = co_await async_lock(lock, resume_on(post));
+///
+/// Awaiting it yields a guard that holds the lock. The guard is empty if the lock object is
+/// destroyed during the wait. Throws what lock() throws, and std::invalid_argument if the lock uses
+/// a borrowed context.
+///
+/// Destroying the coroutine cancels the wait, and `post` is not called afterwards. Destroy the
+/// coroutine only on its event loop. While the coroutine runs after being given the lock, ~Lock()
+/// on another thread waits until the coroutine is suspended or finishes. The rules in async.hpp
+/// apply to every lock that was acquired asynchronously.
+template <class L, class Post>
+[[nodiscard]] auto async_lock(L& lock, detail::ResumeOn<Post> loop) {
+  return async_lock_for(lock, std::chrono::hours::max(), std::move(loop));
+}
+
+namespace detail {
 
 template <class Post>
 struct ResumeOn {
@@ -116,42 +158,6 @@ class LockAwaiter : Pinned {
 };
 
 }  // namespace detail
-
-/// Creates the last argument of async_lock() in a coroutine. `post(function)` must schedule the
-/// function on the event loop that is to resume the coroutine. `post` is called on a callback
-/// thread, and must not throw. Throws std::invalid_argument if `post` is null.
-template <class Post>
-[[nodiscard]] detail::ResumeOn<Post> resume_on(Post post) {
-  if (detail::is_null(post)) throw std::invalid_argument("redis_lock: post must not be null");
-  return {std::move(post)};
-}
-
-/// Waits for the lock like async_lock(), but for at most `limit`. After a timeout, the guard is
-/// empty. Accepts any duration: with a zero or negative duration it tries once.
-template <class L, class Rep, class Period, class Post>
-[[nodiscard]] auto async_lock_for(L& lock, const std::chrono::duration<Rep, Period>& limit,
-                                  detail::ResumeOn<Post> loop) {
-  return detail::LockAwaiter<L, std::chrono::duration<Rep, Period>, Post>{lock, limit,
-                                                                          std::move(loop.post)};
-}
-
-/// Returns an awaitable that waits for the lock without blocking a thread:
-///
-///     std::unique_lock guard = co_await async_lock(lock, resume_on(post));
-///
-/// Awaiting it yields a guard that holds the lock. The guard is empty if the lock object is
-/// destroyed during the wait. Throws what lock() throws, and std::invalid_argument if the lock uses
-/// a borrowed context.
-///
-/// Destroying the coroutine cancels the wait, and `post` is not called afterwards. Destroy the
-/// coroutine only on its event loop. While the coroutine runs after being given the lock, ~Lock()
-/// on another thread waits until the coroutine is suspended or finishes. The rules in async.hpp
-/// apply to every lock that was acquired asynchronously.
-template <class L, class Post>
-[[nodiscard]] auto async_lock(L& lock, detail::ResumeOn<Post> loop) {
-  return async_lock_for(lock, std::chrono::hours::max(), std::move(loop));
-}
-
 }  // namespace redis_lock
 
 #endif
