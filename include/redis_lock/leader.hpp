@@ -44,7 +44,8 @@ namespace redis_lock {
 /// **Threads.** Several threads may call any members concurrently. The function and on_error run on
 /// the Leader's own thread. They may call std::exit(), or destroy the Leader. Both release the lock
 /// immediately, so the function must not continue its work. All signals are blocked in that thread,
-/// and therefore in the threads and processes that the function starts.
+/// and therefore in the threads and processes that the function starts. A std::stop_callback on the
+/// function's token must not destroy the Leader.
 ///
 /// **Ending the process.** To end it when the token is stopped, call std::_Exit(). std::exit() must
 /// not run twice, but exit() stops the tokens of static Leaders. If their functions then call
