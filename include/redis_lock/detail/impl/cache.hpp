@@ -341,7 +341,8 @@ REDIS_LOCK_NOT_ANALYSED REDIS_LOCK_DEFINITION void Cache::invalidate_by(
   }
   const auto was_surely_held = [&] {
     try {
-      mutex.guarded_eval("return 1");  // finds a loss that this process has not noticed yet
+      // Finds a loss that this process has not noticed yet.
+      mutex.guarded_eval(detail::no_op_script);
       return true;
     } catch (const Error&) {  // the lock is lost, or Redis has not confirmed that it is held
       return false;
