@@ -412,7 +412,7 @@ class Node : Pinned {
   const std::shared_ptr<Connector> connector_;
   const std::shared_ptr<Loop> loop_;
   const Endpoint& endpoint_ = connector_->topology().endpoint();
-  const std::shared_ptr<NodeHealth> health_ = std::make_shared<NodeHealth>();
+  const std::shared_ptr<NodeHealth> health_ = new_shared<NodeHealth>();
   /// Whether the server is unresponsive, so that no idle connection is handed out. Written with
   /// mutex_ held.
   std::atomic<bool> is_unresponsive_{false};

@@ -14,6 +14,7 @@
 #include <string_view>
 #include <utility>
 
+#include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/protocol/acquisition.hpp>
 #include <redis_lock/detail/quorum/node.hpp>
 #include <redis_lock/detail/quorum/quorum_state.hpp>
@@ -299,7 +300,7 @@ class NodeChannel {
                           !connection_->is_closed_or_has_input();
       return;
     }
-    if (!connect_notifier_) connect_notifier_ = std::make_shared<ConnectNotifier>(wake_caller_);
+    if (!connect_notifier_) connect_notifier_ = new_shared<ConnectNotifier>(wake_caller_);
     needs_maintenance = true;
     connect_state_ =
         node.request_connection(connect_notifier_, connect_state_ != State::backing_off);

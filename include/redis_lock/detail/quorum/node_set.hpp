@@ -12,6 +12,7 @@
 #include <vector>
 
 #include <redis_lock/detail/base/loop.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/lock/client_state.hpp>
 #include <redis_lock/detail/lock/maintenance.hpp>
@@ -87,7 +88,7 @@ class NodeSet : Pinned {
     for (const auto& one : node_sets) {
       if (auto nodes = one.lock(); nodes && nodes->clients_ == clients) return nodes;
     }
-    auto nodes = std::make_shared<NodeSet>(clients);
+    auto nodes = new_shared<NodeSet>(clients);
     node_sets.push_back(nodes);
     return nodes;
   }
@@ -174,7 +175,7 @@ class NodeSet : Pinned {
             nodes.schedule_maintenance(channels);
           })) {
       const auto renew = [this](Leases batch, Time limit) {
-        return std::make_shared<QuorumRenewal>(std::move(batch), limit, *loop, *keeper);
+        return new_shared<QuorumRenewal>(std::move(batch), limit, *loop, *keeper);
       };
       // Each step of opening a connection has its own timeout, so that a distant node is not
       // mistaken for an unresponsive one. The limit of a renewal allows for all the steps.
@@ -233,8 +234,7 @@ class NodeSet : Pinned {
 
   const Clients clients_;
   const milliseconds shortest_endpoint_timeout_, retry_for_;
-  mutable ProcessLocal<ProcessState> process_{
-      [this] { return std::make_unique<ProcessState>(*this); }};
+  mutable ProcessLocal<ProcessState> process_{[this] { return new_shared<ProcessState>(*this); }};
 };
 
 }  // namespace redis_lock::detail
