@@ -314,8 +314,11 @@ def many_locks_table():
 def compile_table():
     return [
         ["what is compiled", "unit", "result"],
-        ["A file that locks, with the headers alone", "CPU seconds", ("compile_seconds", "file, header-only")],
-        ["The same file, with the compiled library", "CPU seconds", ("compile_seconds", "file, compiled library")],
+        ["Header-only: a file that constructs the `Client`", "CPU seconds", ("compile_seconds", "file, header-only")],
+        ["Header-only: a file that gets a `Client&`", "CPU seconds", ("compile_seconds", "further file, redis_lock.hpp")],
+        ["Header-only: a file that gets a `Client&`, and includes only `lock.hpp`", "CPU seconds",
+         ("compile_seconds", "further file, lock.hpp")],
+        ["With the compiled library: a file that constructs the `Client`", "CPU seconds", ("compile_seconds", "file, compiled library")],
         ["The compiled library itself, once", "CPU seconds", ("compile_seconds", "library")],
     ]
 

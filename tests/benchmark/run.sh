@@ -42,12 +42,13 @@ compile_seconds() {
   { time g++ -std=c++17 -O2 -I include -c -o /dev/null "$@" 2>&3; } 3>&2 2>&1 | awk '{ print $1 + $2 }'
 }
 
-# write_program <header> <file>: writes a source file that includes the header, locks and unlocks.
+# write_program <header> <file> [<type>]: writes a source file that includes the header, locks and unlocks. It gets
+# its server as a parameter of that type. The default is a URI, from which the file constructs a Client.
 write_program() {
   cat >"$2" <<END
 #include <redis_lock/$1>
-void work() {
-  redis_lock::Lock lock{"redis://127.0.0.1", "name"};
+void work(${3:-const char*} server) {
+  redis_lock::Lock lock{server, "name"};
   lock.lock();
   lock.unlock();
 }
@@ -57,7 +58,7 @@ END
 # Measures the CPU seconds to compile a file that locks, in both ways, and to compile the library. The long
 # compilations run only once.
 compile_time() {
-  local program=$results/program.cpp library=$results/library.cpp seconds i
+  local program=$results/program.cpp library=$results/library.cpp seconds header i
   write_program redis_lock.hpp "$program"
   echo '#include <redis_lock/src.hpp>' >"$library"
   for ((i = 0; i < 3; ++i)); do
@@ -66,6 +67,11 @@ compile_time() {
   done
   seconds=$(compile_seconds "$program") || return
   result compile_seconds 'file, header-only' "$seconds"
+  for header in redis_lock.hpp lock.hpp; do
+    write_program "$header" "$program" 'const redis_lock::Client&'
+    seconds=$(compile_seconds "$program") || return
+    result compile_seconds "further file, $header" "$seconds"
+  done
   # C++20 and -fPIC, as in the target redis_lock::compiled.
   seconds=$(compile_seconds -std=c++20 -fPIC -DREDIS_LOCK_SEPARATE_COMPILATION "$library") || return
   result compile_seconds 'library' "$seconds"
