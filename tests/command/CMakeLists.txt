@@ -1,5 +1,5 @@
 # The program redis-lock, driven as its users drive it.
-redis_lock_test(redis_lock_command_test FRAMEWORK gtest LABEL command TIMEOUT 60 UNITY SOURCES
+redis_lock_test(redis_lock_command_test FRAMEWORK gtest LABEL command CXX_STANDARD 20 TIMEOUT 60 UNITY SOURCES
   run_test.cpp
   once_test.cpp
   signals_test.cpp
