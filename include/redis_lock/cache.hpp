@@ -161,7 +161,7 @@ class Cache {
   std::string get_or_create(const std::string& key, std::chrono::milliseconds ttl, Create&& create,
                             Options options = {}, const CacheTerms& terms = {}) {
     const auto call = [&](Lock& lock) -> CacheEntry {
-      return {detail::invoke_with(std::forward<Create>(create), lock), ttl};
+      return {detail::invoke_with_optional_argument(std::forward<Create>(create), lock), ttl};
     };
     return find_or_create(key, ttl, detail::FunctionRef<CacheEntry(Lock&)>{call},
                           std::move(options), terms);
@@ -178,7 +178,7 @@ class Cache {
   std::string get_or_create(const std::string& key, Create&& create, Options options = {},
                             const CacheTerms& terms = {}) {
     const auto call = [&](Lock& lock) -> CacheEntry {
-      return detail::invoke_with(std::forward<Create>(create), lock);
+      return detail::invoke_with_optional_argument(std::forward<Create>(create), lock);
     };
     return find_or_create(key, std::nullopt, detail::FunctionRef<CacheEntry(Lock&)>{call},
                           std::move(options), terms);

@@ -62,7 +62,7 @@ template <class F>
 bool call_once(Client client, const std::string& name, std::chrono::milliseconds period, F&& f,
                Options options = {}) {
   detail::Once once{std::move(client), name, period, std::move(options)};
-  return once.await_turn(no_expiry) == detail::Once::Turn::ours && once.run(std::forward<F>(f));
+  return once.await_turn(no_expiry) == detail::Once::Turn::must_run && once.run(std::forward<F>(f));
 }
 
 #ifdef __cpp_lib_jthread
@@ -73,7 +73,7 @@ template <class F>
 bool call_once(Client client, const std::string& name, std::chrono::milliseconds period, F&& f,
                Options options, std::stop_token token) {
   detail::Once once{std::move(client), name, period, std::move(options)};
-  return once.await_turn(token) == detail::Once::Turn::ours && once.run(std::forward<F>(f));
+  return once.await_turn(token) == detail::Once::Turn::must_run && once.run(std::forward<F>(f));
 }
 #endif
 
@@ -85,7 +85,7 @@ template <class F>
 bool try_call_once(Client client, const std::string& name, std::chrono::milliseconds period, F&& f,
                    Options options = {}) {
   detail::Once once{std::move(client), name, period, std::move(options)};
-  return once.await_turn(std::chrono::milliseconds::zero()) == detail::Once::Turn::ours &&
+  return once.await_turn(std::chrono::milliseconds::zero()) == detail::Once::Turn::must_run &&
          once.run(std::forward<F>(f));
 }
 
@@ -108,7 +108,7 @@ OnceResult try_call_once_for(Client client, const std::string& name,
                              std::chrono::milliseconds max_wait, Options options = {}) {
   detail::Once once{std::move(client), name, period, std::move(options)};
   const auto turn = once.await_turn(max_wait);
-  if (turn == detail::Once::Turn::done) return OnceResult::done;
+  if (turn == detail::Once::Turn::already_done) return OnceResult::done;
   if (turn == detail::Once::Turn::busy) return OnceResult::busy;
   once.run(std::forward<F>(f));
   return OnceResult::ran;

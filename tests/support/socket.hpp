@@ -104,7 +104,7 @@ inline socklen_t fill(SocketAddress& address, const redis_lock::Endpoint& endpoi
 }
 
 inline Socket open_socket(const redis_lock::Endpoint& endpoint) {
-  system::start_sockets();
+  system::initialize_sockets();
   Socket socket{system::open_socket(endpoint.unix_socket.empty() ? AF_INET : AF_UNIX)};
   if (!socket.is_open()) throw_errno("socket");
   return socket;
@@ -118,7 +118,7 @@ inline Socket connect_to(const redis_lock::Endpoint& endpoint) {
   const auto length = detail::fill(address, endpoint);
   auto socket = detail::open_socket(endpoint);
   if (::connect(socket.get(), &address.any, length) != 0) return {};
-  if (endpoint.unix_socket.empty()) system::send_at_once(socket.get());
+  if (endpoint.unix_socket.empty()) system::disable_nagle(socket.get());
   return socket;
 }
 
@@ -129,7 +129,7 @@ inline Socket accept_at(const Socket& listener) {
 #else
   Socket socket{::accept(listener.get(), nullptr, nullptr)};
 #endif
-  if (socket.is_open()) system::send_at_once(socket.get());
+  if (socket.is_open()) system::disable_nagle(socket.get());
   return socket;
 }
 
@@ -232,7 +232,7 @@ class WakeUp {
     itself.port = 0;
     detail::SocketAddress address;
     auto length = detail::fill(address, itself);
-    system::start_sockets();
+    system::initialize_sockets();
     socket_ = Socket{::socket(AF_INET, SOCK_DGRAM, 0)};
     if (!socket_.is_open() || ::bind(socket_.get(), &address.any, length) != 0 ||
         ::getsockname(socket_.get(), &address.any, &length) != 0 ||

@@ -103,17 +103,17 @@ TEST_F(CallbackThreads, FinishWhatWasPostedWhenTheyStop) {
 TEST_F(CallbackThreads, AwaitARunningTaskButNotFromInside) {
   std::atomic<bool> left{false}, is_inside{false};
   callbacks->post(&locks[0], [&] {
-    callbacks->await(&locks[0]);
+    callbacks->await_running_tasks(&locks[0]);
     is_inside = true;
     (void)opened.wait_for(patience);
     std::this_thread::sleep_for(100ms);  // gives await() time to return too early
     left = true;
   });
   ASSERT_TRUE(eventually([&] { return is_inside.load(); }));
-  callbacks->await(&locks[1]);
+  callbacks->await_running_tasks(&locks[1]);
   EXPECT_FALSE(left) << "that is another lock";
   promise.set_value();
-  callbacks->await(&locks[0]);
+  callbacks->await_running_tasks(&locks[0]);
   EXPECT_TRUE(left);
 }
 

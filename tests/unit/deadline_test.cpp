@@ -138,12 +138,12 @@ TEST(Waitable, CanBeWaitedForAtTheExtremes) {
   std::condition_variable wake;
   std::unique_lock guard{mutex};
   for (const auto past : {Time::min(), Time{}}) {  // UndefinedBehaviorSanitizer watches
-    EXPECT_EQ(wake.wait_until(guard, waitable(past)), std::cv_status::timeout);
+    EXPECT_EQ(wake.wait_until(guard, clamp_for_wait(past)), std::cv_status::timeout);
   }
-  EXPECT_GT(waitable(never), Time::clock::now() + longest);
-  EXPECT_LT(waitable(never), Time::max() - 50 * year) << "room to add the clock";
+  EXPECT_GT(clamp_for_wait(never), Time::clock::now() + longest);
+  EXPECT_LT(clamp_for_wait(never), Time::max() - 50 * year) << "room to add the clock";
   const auto soon = Time::clock::now() + 1h;
-  EXPECT_EQ(waitable(soon), soon);
+  EXPECT_EQ(clamp_for_wait(soon), soon);
 }
 
 TEST(TimeUntil, IsRoundedUpToWholeMilliseconds) {

@@ -192,14 +192,14 @@ TEST(GateWithoutThreads, LetsWaitersInInOrder) {
   Gate gate;
   Queued first, second, third;
   ASSERT_TRUE(gate.try_enter());
-  for (auto* const waiter : {&first, &second, &third}) EXPECT_FALSE(gate.join(*waiter));
+  for (auto* const waiter : {&first, &second, &third}) EXPECT_FALSE(gate.enqueue(*waiter));
   gate.leave();
   EXPECT_EQ(first.wakes, 1);
   EXPECT_FALSE(gate.has_entered(second));
   EXPECT_TRUE(gate.has_entered(first));
   gate.leave();
-  EXPECT_TRUE(gate.give_up(second)) << "cancelled between being let in and beginning";
-  EXPECT_FALSE(gate.give_up(third));
+  EXPECT_TRUE(gate.dequeue(second)) << "cancelled between being let in and beginning";
+  EXPECT_FALSE(gate.dequeue(third));
   gate.leave();
   EXPECT_TRUE(gate.try_enter()) << "it stays shut";
 }
@@ -208,7 +208,7 @@ TEST(GateWithoutThreads, WakesAWaiterWhenTheGateOpens) {
   Gate gate;
   Queued waiter;
   ASSERT_TRUE(gate.try_enter());
-  EXPECT_FALSE(gate.join(waiter));
+  EXPECT_FALSE(gate.enqueue(waiter));
   ASSERT_TRUE(gate.leave_unordered());
   EXPECT_EQ(waiter.wakes, 1);
   EXPECT_TRUE(gate.has_entered(waiter));

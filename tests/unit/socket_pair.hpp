@@ -46,7 +46,7 @@ class SocketPair {
 /// A context of hiredis whose server is the other end of the pair, as connect() would leave it.
 inline redis_lock::detail::Context over(SocketPair& pair) {
   redis_lock::detail::Context context{::redisConnectFd(pair.give_ours_away())};
-  if (!system::sockets_wait) {
+  if (!system::uses_blocking_sockets) {
     system::set_blocking(context->fd, false);
     context->flags &= ~REDIS_BLOCK;
   }

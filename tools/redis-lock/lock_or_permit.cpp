@@ -138,8 +138,8 @@ class BackgroundWait {
                  redis_lock::detail::Cancellation& cancellation) {
       if (lockable.once) {
         const auto whose = lockable.once->await_turn(limit, &cancellation);
-        acquired = whose == Once::Turn::ours;
-        found_marker = whose == Once::Turn::done;
+        acquired = whose == Once::Turn::must_run;
+        found_marker = whose == Once::Turn::already_done;
       } else if (limit == milliseconds::zero()) {
         acquired = lockable.visit([](auto& lock) { return lock.try_lock(); });
       } else if (lockable.permit) {

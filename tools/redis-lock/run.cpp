@@ -45,7 +45,7 @@ bool asks_to_stop(int signal) { return signal == SIGTERM || !is_ignored(signal);
 /// Records in Redis that the command of `once` has run. Returns the error if that fails. A signal
 /// that asks this process to end also ends the retries, which could otherwise last a whole lease.
 std::optional<Error> try_store_marker(Once& once) try {
-  once.mark([] {
+  once.store_marker([] {
     return std::ranges::any_of(
         termination_signals, [](int signal) { return is_pending(signal) && asks_to_stop(signal); });
   });

@@ -12,7 +12,7 @@ namespace redis_lock::detail {
 
 /// Scrambles the bits of `z` with the splitmix64 finalizer. The mapping is one-to-one, and each bit
 /// of the result depends on every bit of `z`.
-[[nodiscard]] constexpr std::uint64_t mix(std::uint64_t z) noexcept {
+[[nodiscard]] constexpr std::uint64_t mix_bits(std::uint64_t z) noexcept {
   z = (z ^ (z >> 30)) * 0xbf58476d1ce4e5b9;
   z = (z ^ (z >> 27)) * 0x94d049bb133111eb;
   return z ^ (z >> 31);
@@ -31,7 +31,7 @@ class Backoff {
   [[nodiscard]] milliseconds next() {
     const auto longest_pause = std::exchange(next_pause_, std::min(next_pause_ * 2, max_pause_));
     const auto now = static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count());
-    const auto cut = mix(now) % static_cast<std::uint64_t>(longest_pause.count() / 2 + 1);
+    const auto cut = mix_bits(now) % static_cast<std::uint64_t>(longest_pause.count() / 2 + 1);
     return longest_pause - milliseconds{cut};
   }
 
@@ -42,9 +42,9 @@ class Backoff {
 
 /// How far one attempt of an operation got before it failed.
 enum class Progress {
-  none,   // no result: an unconfirmed grant counts as none
-  asked,  // a waiter learnt that the lock is held, so the server is reachable
-  waited  // a wait ended normally, by a signal or by its timeout
+  none,           // no result: an unconfirmed grant counts as none
+  got_reply,      // a waiter learnt that the lock is held, so the server is reachable
+  completed_wait  // a wait ended normally, by a signal or by its timeout
 };
 
 /// Tracks the failed attempts of one operation: when the outage began, and the next back-off.
@@ -61,7 +61,7 @@ class RetryTimer {
   /// counted from `now` again. A completed wait also resets the back-off.
   void failed(Progress progress, Time now) {
     if (progress != Progress::none || outage_since_ == never) outage_since_ = now;
-    if (progress == Progress::waited) backoff_ = {};
+    if (progress == Progress::completed_wait) backoff_ = {};
   }
 
   /// Returns the time at which the operation must stop retrying: `retry_for` after the start of the

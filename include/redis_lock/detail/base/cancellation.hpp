@@ -87,7 +87,7 @@ class Cancellation {
   /// Sleeps until `time`, or until cancellation is requested.
   void sleep_until(Time time) {
     std::unique_lock guard{mutex_};
-    wake_.wait_until(guard, waitable(time), [this] { return requested(); });
+    wake_.wait_until(guard, clamp_for_wait(time), [this] { return requested(); });
   }
 
  private:

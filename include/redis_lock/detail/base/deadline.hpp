@@ -78,7 +78,7 @@ template <class Rep, class Period>
 
 /// Clamps `time` to a range that is safe for std::condition_variable::wait_until(). That function
 /// converts between clocks, which would overflow for Time::min() and Time::max().
-[[nodiscard]] inline Time waitable(Time time) {
+[[nodiscard]] inline Time clamp_for_wait(Time time) {
   return std::clamp(time, Time{}, Time{2 * longest});
 }
 
@@ -87,7 +87,7 @@ template <class Rep, class Period>
 inline void wait_until(std::condition_variable& wake, std::unique_lock<std::mutex>& guard,
                        Time time) {
   if (time == never) return wake.wait(guard);
-  wake.wait_until(guard, waitable(time));
+  wake.wait_until(guard, clamp_for_wait(time));
 }
 
 /// Converts `deadline` from any clock to the library's clock, using the current offset between the
@@ -108,7 +108,7 @@ template <class Clock, class Duration>
 class Deadline {
  public:
   /// The longest interval between two readings of a deadline whose clock can be set.
-  static constexpr milliseconds longest_trust{1000};
+  static constexpr milliseconds max_recheck_interval{1000};
 
   /// Makes a fixed deadline at `time` on the library's clock. `never` means no deadline.
   Deadline(Time time) : fixed_time_(time) {}
@@ -122,9 +122,9 @@ class Deadline {
   /// Returns the current estimate of the deadline on the library's clock.
   [[nodiscard]] Time at() const { return read_time_ ? (*read_time_)() : fixed_time_; }
   /// Returns the time until which a wait may block before it checks the deadline again. This is the
-  /// deadline itself, but at most longest_trust from now if the deadline may move.
+  /// deadline itself, but at most max_recheck_interval from now if the deadline may move.
   [[nodiscard]] Time next_check() const {
-    return may_move_ ? std::min(at(), Clock::now() + longest_trust) : at();
+    return may_move_ ? std::min(at(), Clock::now() + max_recheck_interval) : at();
   }
 
  private:

@@ -37,27 +37,29 @@ class ExitState {
     return is_exiting_thread() || thread_state() == ThreadState::ending;
   }
   /// Returns whether any thread is running exit().
-  [[nodiscard]] static bool is_under_way() noexcept { return exiting_thread_ != 0; }
+  [[nodiscard]] static bool is_any_thread_exiting() noexcept { return exiting_thread_ != 0; }
   /// Returns whether a thread other than the caller is running exit().
-  [[nodiscard]] static bool has_begun() noexcept { return is_under_way() && !is_exiting_thread(); }
+  [[nodiscard]] static bool is_other_thread_exiting() noexcept {
+    return is_any_thread_exiting() && !is_exiting_thread();
+  }
 
   /// If another thread is running exit(), returns the time before which the caller must not try to
   /// acquire a lock, so that the process can end first. Otherwise returns Time::min(). The delay is
   /// short (acquire_pause), because a static destructor may be waiting for the caller.
-  [[nodiscard]] static Time passed_at() {
+  [[nodiscard]] static Time acquire_pause_end() {
     detect_exit_on_this_thread();
     if (!is_exit_handler_registered_ && !is_exit_handler_registered_.exchange(true))
       system::ExitFunctions::add(on_exit_started);
-    return has_begun() ? acquire_pause_end_.load() : Time::min();
+    return is_other_thread_exiting() ? acquire_pause_end_.load() : Time::min();
   }
-  /// Sleeps until passed_at(), so that an exit() on another thread can finish. Throws Failure if
+  /// Sleeps until acquire_pause_end(), so that an exit() on another thread can finish. Throws Failure if
   /// `cancellation` is requested meanwhile, or if the lock object of the thread's AcquireScope is
   /// destroyed. `cancellation` may be null.
   ///
   /// It polls, because the destructor of any lock object would have to wake it. A condition
   /// variable for that would be a static object, which exit() may already have destroyed.
   static void wait_for_possible_exit(const Cancellation* cancellation) {
-    const auto time = passed_at();
+    const auto time = acquire_pause_end();
     if (time == Time::min()) return;
     while (Time::clock::now() < time) {
       const auto* const is_closed = AcquireScope::closed_flag();
@@ -67,15 +69,15 @@ class ExitState {
     }
   }
 
-  /// Returns true until count_timeout() has been called max_wait_timeouts times during this exit().
+  /// Returns true until record_wait_timeout() has been called max_wait_timeouts times during this exit().
   /// Does not wait. While the result is true, the destructor of a lock object that another thread
   /// holds waits a moment for that thread to unlock. Without the limit, each lock of a large
   /// MultiLock, or each reader, would delay exit() further.
-  [[nodiscard]] static bool waits_for_holders() noexcept {
+  [[nodiscard]] static bool may_wait_for_holders() noexcept {
     return wait_timeout_count_ < max_wait_timeouts;
   }
   /// Records that exit() has waited for another thread until the timeout.
-  static void count_timeout() noexcept { ++wait_timeout_count_; }
+  static void record_wait_timeout() noexcept { ++wait_timeout_count_; }
 
   /// A guard for the whole work of a library thread that calls the application. If the application
   /// calls exit() there, the library knows it before any static object is destroyed.
@@ -167,7 +169,7 @@ class ExitState {
   static inline std::atomic<std::uint64_t> exiting_thread_{0};
   static inline std::atomic<Time> acquire_pause_end_{Time{}};
   static inline std::atomic<int> wait_timeout_count_{
-      0};  // calls of count_timeout() since exit() began
+      0};  // calls of record_wait_timeout() since exit() began
   static inline std::atomic<bool> is_exit_handler_registered_{false};
   /// Calls detect_exit_on_this_thread() at start-up, because the main thread may never acquire a lock. Also resets the
   /// state in a forked child, which keeps running even if its parent is exiting.

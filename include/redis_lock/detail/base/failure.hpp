@@ -24,10 +24,10 @@ class Failure : public std::runtime_error {
 
   [[nodiscard]] errc code() const noexcept { return code_; }
   /// Returns a Failure with the same code and kind, and with `text` as its message.
-  [[nodiscard]] Failure with(const std::string& text) const { return {code_, text, kind_}; }
+  [[nodiscard]] Failure with_message(const std::string& text) const { return {code_, text, kind_}; }
   /// Returns a deep copy, for passing to another thread. An ordinary copy shares its text, which
   /// ThreadSanitizer reports as a race.
-  [[nodiscard]] Failure unshared() const { return with(what()); }
+  [[nodiscard]] Failure deep_copy() const { return with_message(what()); }
   /// Returns whether the operation may succeed if it is retried on a new connection.
   [[nodiscard]] bool is_transient() const noexcept { return kind_ == Kind::transient; }
 
@@ -51,7 +51,7 @@ class Failure : public std::runtime_error {
 /// Invokes an application callback with `argument`, unless the callback is empty. Ignores any
 /// exception from it, as Options documents: there is nobody left to report it to.
 template <class Callback, class Argument>
-void call_back(const Callback& callback, const Argument& argument) noexcept {
+void invoke_callback(const Callback& callback, const Argument& argument) noexcept {
   if constexpr (std::is_constructible_v<bool, const Callback&>) {
     if (!callback) return;
   }
@@ -67,7 +67,7 @@ void call_back(const Callback& callback, const Argument& argument) noexcept {
 template <class Callback>
 void report_exception(const Callback& callback, const std::exception& thrown) noexcept {
   try {
-    call_back(callback, Error{errc::connection_failed, thrown.what()});
+    invoke_callback(callback, Error{errc::connection_failed, thrown.what()});
   } catch (const std::exception&) {  // out of memory: skip the callback
   }
 }
@@ -79,7 +79,7 @@ void report_errors(const Callback& on_error, const Work& work) noexcept {
   try {
     work();
   } catch (const Error& error) {
-    call_back(on_error, error);
+    invoke_callback(on_error, error);
   } catch (const std::exception& error) {
     report_exception(on_error, error);
   }

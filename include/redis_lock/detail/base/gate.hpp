@@ -20,7 +20,7 @@ namespace redis_lock::detail {
 /// them at a time talks to Redis.
 ///
 /// A std::timed_mutex would not do: any thread may leave the gate, not only the one that entered,
-/// and a wait can be cancelled. Asynchronous waiters share the same queue, through join(). As with
+/// and a wait can be cancelled. Asynchronous waiters share the same queue, through enqueue(). As with
 /// std::mutex, whoever enters sees all memory writes that were made before the gate was left.
 ///
 /// There are two ways out. leave() admits waiters in arrival order. leave_unordered() admits
@@ -30,7 +30,7 @@ namespace redis_lock::detail {
 /// Thread-safe. Entering a free gate is one atomic operation; mutex_ guards the queue.
 class Gate {
  public:
-  /// An entry in the queue. It must stay alive until it has entered or called give_up().
+  /// An entry in the queue. It must stay alive until it has entered or called dequeue().
   class Waiter : Pinned {
    protected:
     Waiter() = default;
@@ -66,24 +66,24 @@ class Gate {
     if (try_enter()) return true;
     WaitingThread waiter;
     const Cancellation::Subscription wakes{cancellation, mutex_, waiter.changed};
-    if (join(waiter)) return true;
+    if (enqueue(waiter)) return true;
     try {
       std::unique_lock guard{mutex_};
       while (!try_admit(waiter)) {
         if (wakes.wait(guard, deadline)) continue;
         guard.unlock();
-        return give_up(waiter);
+        return dequeue(waiter);
       }
       return true;
     } catch (...) {
-      if (give_up(waiter)) abandon_turn();
+      if (dequeue(waiter)) abandon_turn();
       throw;
     }
   }
 
   /// Queues `waiter` without blocking. Returns true if it has entered immediately. Otherwise its
   /// wake() is called when it should try has_entered().
-  [[nodiscard]] bool join(Waiter& waiter) {
+  [[nodiscard]] bool enqueue(Waiter& waiter) {
     const std::lock_guard guard{mutex_};
     waiter.is_admitted_ = false;
     queue_.splice(queue_.end(), waiter.spare_list_node_);
@@ -98,7 +98,7 @@ class Gate {
   }
   /// Removes a queued waiter. Returns true if the waiter has entered nevertheless, in which case it
   /// must leave.
-  [[nodiscard]] bool give_up(Waiter& waiter) {
+  [[nodiscard]] bool dequeue(Waiter& waiter) {
     const std::lock_guard guard{mutex_};
     if (waiter.is_admitted_) return true;
     remove(waiter);

@@ -26,7 +26,7 @@ class JobSet : Pinned {
   /// Returns whether no child job is running. Any thread may call it.
   [[nodiscard]] bool is_empty() const noexcept { return is_empty_; }
   /// Adds a child job to the loop, and schedules it. If out of memory, throws and changes nothing.
-  void begin(const std::shared_ptr<Job>& job) {
+  void start(const std::shared_ptr<Job>& job) {
     jobs_.reserve(jobs_.size() + 1);
     loop_.add(job);
     jobs_.push_back(job);
@@ -35,14 +35,14 @@ class JobSet : Pinned {
   }
   /// Removes a child job, which must be in this set, from the set and from the loop. This may
   /// destroy the job.
-  void end(Job& job) noexcept {
+  void remove(Job& job) noexcept {
     loop_.remove(job);
     jobs_.erase(std::find_if(jobs_.begin(), jobs_.end(),
                              [&](const auto& each) { return each.get() == &job; }));
     is_empty_ = jobs_.empty();
   }
   /// Removes all child jobs, and calls give_up() on each. Call it after the loop has stopped.
-  void stop() noexcept {
+  void abort_all() noexcept {
     for (const auto& each : std::exchange(jobs_, {})) {
       loop_.remove(*each);
       each->give_up();

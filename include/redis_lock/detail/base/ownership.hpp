@@ -91,7 +91,7 @@ class FunctionRef<Result(Arguments...)> {
 
 /// Calls `f()` if that is possible, and otherwise `f(argument)`.
 template <class F, class Argument>
-decltype(auto) invoke_with(F&& f, Argument& argument) {
+decltype(auto) invoke_with_optional_argument(F&& f, Argument& argument) {
   if constexpr (std::is_invocable_v<F>) {
     return std::invoke(std::forward<F>(f));
   } else {

@@ -166,7 +166,7 @@ namespace redis_lock::detail::system {
 /// Gives the calling thread the normal scheduling policy, and the CPU affinity and nice value of
 /// the main thread, as far as the system permits. On Linux, a thread would otherwise keep those of
 /// the thread that started it. Does nothing on other systems.
-inline void schedule_normally() noexcept {
+inline void reset_thread_scheduling() noexcept {
 #ifdef __linux__
   const auto main_thread = ::getpid();
   cpu_set_t allowed;
@@ -193,7 +193,7 @@ inline void schedule_normally() noexcept {
 ///
 /// The owner is not a thread_local variable, because destructors of static and thread_local objects
 /// may still acquire locks after such a variable has been destroyed.
-[[nodiscard]] inline const std::shared_ptr<const void>& life_of_this_thread() {
+[[nodiscard]] inline const std::shared_ptr<const void>& thread_lifetime_token() {
   using Life = std::shared_ptr<const void>;
 #if defined(_WIN32) && !defined(WIN_PTHREADS_H)  // <thread> does not use POSIX threads
   thread_local const Life life = new_shared<char>();

@@ -60,9 +60,9 @@ inline constexpr Socket no_socket = INVALID_SOCKET;
 inline constexpr int no_signal = 0, no_wait = 0;
 /// Whether the library's own sockets are in blocking mode. Windows has no flag that makes a single
 /// call non-blocking, so its sockets are always non-blocking, and every wait is a poll().
-inline constexpr bool sockets_wait = false;
+inline constexpr bool uses_blocking_sockets = false;
 inline constexpr int timed_out = WSAETIMEDOUT;
-inline constexpr int sending = SD_SEND, both_ways = SD_BOTH;  // for shutdown()
+inline constexpr int shutdown_send = SD_SEND, shutdown_both = SD_BOTH;  // for shutdown()
 
 /// Returns `result`. If it is -1, first sets errno from the last Winsock error.
 template <class Result>
@@ -118,16 +118,16 @@ inline constexpr int no_signal = MSG_NOSIGNAL;
 inline constexpr int no_signal = 0;
 #endif
 inline constexpr int no_wait = MSG_DONTWAIT;
-inline constexpr bool sockets_wait = true;
+inline constexpr bool uses_blocking_sockets = true;
 inline constexpr int timed_out = ETIMEDOUT;
-inline constexpr int sending = SHUT_WR, both_ways = SHUT_RDWR;
+inline constexpr int shutdown_send = SHUT_WR, shutdown_both = SHUT_RDWR;
 using ::poll, ::recv, ::send;
 
 #endif
 
 /// Initializes Winsock; does nothing on other systems. Call it before open_socket() and
 /// getaddrinfo().
-inline void start_sockets() noexcept {
+inline void initialize_sockets() noexcept {
 #ifdef _WIN32
   static const int started = [] {
     WSADATA ignored;
@@ -224,7 +224,7 @@ class OpenSockets {
   /// immediately.
   void end_waits() noexcept {
     for_each([](Socket socket, std::atomic<State>& state) {
-      if (state == State::waiting) ::shutdown(socket, both_ways);
+      if (state == State::waiting) ::shutdown(socket, shutdown_both);
     });
   }
 
@@ -277,14 +277,14 @@ class OpenSockets {
 inline void close_socket(Socket socket) { OpenSockets::of_this_copy().close(socket); }
 
 /// Shuts the socket down in both directions, which wakes any thread that is waiting for it.
-inline void shut_down(Socket socket) noexcept { ::shutdown(socket, both_ways); }
+inline void shut_down(Socket socket) noexcept { ::shutdown(socket, shutdown_both); }
 
 /// Half-closes the socket: the peer sees the end of the stream, but its replies can still be read.
-inline void end_sending(Socket socket) noexcept { ::shutdown(socket, sending); }
+inline void end_sending(Socket socket) noexcept { ::shutdown(socket, shutdown_send); }
 
 /// Makes closing the socket discard unsent data (SO_LINGER of zero). Otherwise the system would
 /// keep trying to deliver that data.
-inline void forget_unsent(Socket socket) noexcept {
+inline void discard_unsent_on_close(Socket socket) noexcept {
   const linger at_once{1, 0};
   ::setsockopt(socket, SOL_SOCKET, SO_LINGER, reinterpret_cast<const char*>(&at_once),
                sizeof at_once);
@@ -328,13 +328,13 @@ inline void set_blocking(Socket socket, bool is_blocking) noexcept {
 }
 
 /// Disables Nagle's algorithm (TCP_NODELAY).
-inline void send_at_once(Socket socket) noexcept {
+inline void disable_nagle(Socket socket) noexcept {
   const int on = 1;
   ::setsockopt(socket, IPPROTO_TCP, TCP_NODELAY, reinterpret_cast<const char*>(&on), sizeof on);
 }
 
 /// Returns the result of a non-blocking connect: 0 on success, or an errno value.
-[[nodiscard]] inline int error_of(Socket socket) noexcept {
+[[nodiscard]] inline int connect_error_of(Socket socket) noexcept {
   int error = 0;
   socklen_t size = sizeof error;
   ::getsockopt(socket, SOL_SOCKET, SO_ERROR, reinterpret_cast<char*>(&error), &size);

@@ -61,7 +61,7 @@ struct CallingThread {
   const SignalBlock inherited;
   try {
     return std::thread{[run = std::move(function)]() mutable {
-      system::schedule_normally();
+      system::reset_thread_scheduling();
       run();
     }};
   } catch (const std::system_error& error) {

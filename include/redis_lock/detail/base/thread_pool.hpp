@@ -31,7 +31,7 @@ namespace redis_lock::detail {
 /// ones.
 ///
 /// Each task has a tag, `tag`, which is the address of the object that it concerns. The owner of
-/// that object can wait for its tasks with await(). If max_threads_per_tag tasks with one tag are
+/// that object can wait for its tasks with await_running_tasks(). If max_threads_per_tag tasks with one tag are
 /// running, further tasks with that tag are held back until one of them ends.
 ///
 /// Thread-safe. Tasks run without the pool's mutex.
@@ -50,7 +50,7 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   /// Ensures that at least one worker exists from now on, so that tasks can queue for it if the
   /// system refuses further threads. Throws a Failure of errc::no_thread if there is no worker and
   /// none can be started.
-  void keep_thread() {
+  void keep_one_worker() {
     const std::lock_guard guard{mutex_};
     if (workers_.empty()) start_worker();
     keeps_last_worker_ = true;
@@ -103,7 +103,7 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
 
   /// Waits until no other thread is running a task with the tag `tag`. Does not wait for tasks
   /// that are still queued.
-  void await(const void* tag) {
+  void await_running_tasks(const void* tag) {
     std::unique_lock guard{mutex_};
     task_finished_.wait(guard, [&] { return !is_running_on_other_thread(tag); });
   }
@@ -111,10 +111,10 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   /// Called during exit() in place of stop(). Waits until the tasks with the tag `tag` have run,
   /// but not beyond `deadline`. Also joins the worker that ended last, which thread checkers would
   /// otherwise report as leaked.
-  void finish(const void* tag, Time deadline) {
+  void drain_at_exit(const void* tag, Time deadline) {
     const auto has_tag = [tag](const QueuedTask& entry) { return entry.tag == tag; };
     std::unique_lock guard{mutex_};
-    task_finished_.wait_until(guard, waitable(deadline), [&] {
+    task_finished_.wait_until(guard, clamp_for_wait(deadline), [&] {
       return !is_running_on_other_thread(tag) &&
              std::none_of(queued_tasks_.begin(), queued_tasks_.end(), has_tag);
     });
@@ -228,7 +228,7 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   }
 
   /// The main function of every worker. Runs queued tasks until the pool stops, or until the worker
-  /// has been idle for worker_idle_timeout. keep_thread() exempts the last worker from that idle limit.
+  /// has been idle for worker_idle_timeout. keep_one_worker() exempts the last worker from that idle limit.
   void run_worker() {
     const ExitState::LibraryThread library_thread;
     std::unique_lock guard{mutex_};

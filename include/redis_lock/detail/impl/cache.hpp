@@ -111,7 +111,7 @@ class ComputeScope : Pinned {
 }
 
 /// How long no process refreshes a value after a refresh that has left it due for another one.
-inline constexpr milliseconds refresh_pause{1000};
+inline constexpr milliseconds min_refresh_interval{1000};
 
 /// Returns the remaining lifetime at which `terms` ask for a refresh, or 0 if they ask for none.
 /// `fixed_ttl` is the lifetime of every value, or nothing if create() chooses the lifetime. Throws
@@ -211,7 +211,7 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
       return queue.outage.retry_start_or_throw(called, endpoint.retry_for);
     });
   };
-  (void)run_as_part_of_wait(FunctionRef<void()>{check_outage});
+  (void)read_before_acquiring(FunctionRef<void()>{check_outage});
   const auto requested_at = Time::clock::now();
   try {
     const bool is_acquired = wait_at_server();
@@ -224,8 +224,8 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
   }
 }
 
-REDIS_LOCK_DEFINITION bool ValueLock::run_as_part_of_wait(const FunctionRef<void()>& read_value,
-                                                          const Cancellation* cancellation) {
+REDIS_LOCK_DEFINITION bool ValueLock::read_before_acquiring(const FunctionRef<void()>& read_value,
+                                                            const Cancellation* cancellation) {
   BlockingWaitReporter waiting{state().local_state().dispatcher};
   try {
     read_value();
@@ -276,7 +276,7 @@ REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds
                    &idempotent_script);
 }
 
-REDIS_LOCK_DEFINITION void ValueLock::keep_after_unlock(Time time) {
+REDIS_LOCK_DEFINITION void ValueLock::keep_reserved_until(Time time) {
   if (const auto lease = state().held_lease()) lease->kept_until = time;
 }
 
@@ -373,7 +373,7 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   const auto find_now = [&] { found = mutex.find(refresh_before, deadline); };
   bool is_acquired = false;
   try {
-    (void)mutex.run_as_part_of_wait(detail::FunctionRef<void()>{find_now});
+    (void)mutex.read_before_acquiring(detail::FunctionRef<void()>{find_now});
     if (!found.value) {
       is_acquired = mutex.await_value(asked, deadline, found.value);
       found.refresh_by.reset();  // a value found now was just computed by another caller
@@ -381,10 +381,10 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
     if (found.value && !found.refresh_by) return *std::move(found.value);
   } catch (const Error& error) {
     if (terms.when_away == CacheTerms::WhenAway::fail) throw;
-    detail::call_back(on_error, error);
+    detail::invoke_callback(on_error, error);
   }
 
-  const auto make = [&](bool stores) {
+  const auto compute_and_store = [&](bool stores) {
     if (!stores) mutex.refuse_if_computing("lock");  // the thread would wait for its own result
     std::chrono::milliseconds ttl{};
     const auto create_value = [&](Lock& lock) {
@@ -408,20 +408,20 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
       is_guarded ? mutex.store(value, ttl) : copy.set(key, value, ttl);
       found.refresh_by = ttl <= refresh_before ? std::optional{expires_at} : std::nullopt;
     } catch (const Error& error) {  // unlock() reports a loss
-      if (error.code() != errc::lease_lost) detail::call_back(on_error, error);
+      if (error.code() != errc::lease_lost) detail::invoke_callback(on_error, error);
     } catch (const std::exception& error) {  // out of memory
       detail::report_exception(on_error, error);
     }
     return value;
   };
-  if (!found.value) return make(is_acquired);
+  if (!found.value) return compute_and_store(is_acquired);
 
   // If the value still needs a refresh afterwards, every further call would run create() again.
   // So the lock stays held for a while, but not so long that callers miss the value and must wait.
   const auto pause_refreshes = [&] {
     if (!found.refresh_by) return;
-    const auto pause_end = detail::Time::clock::now() + detail::refresh_pause;
-    mutex.keep_after_unlock(std::min(pause_end, *found.refresh_by));
+    const auto pause_end = detail::Time::clock::now() + detail::min_refresh_interval;
+    mutex.keep_reserved_until(std::min(pause_end, *found.refresh_by));
   };
   auto old = *std::move(found.value);
   try {
@@ -429,7 +429,8 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
     if (!guard) return old;
     try {
       find_now();  // another caller may have just refreshed the value
-      auto value = found.value && !found.refresh_by ? *std::move(found.value) : make(true);
+      auto value =
+          found.value && !found.refresh_by ? *std::move(found.value) : compute_and_store(true);
       pause_refreshes();
       return value;
     } catch (...) {
@@ -437,10 +438,11 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
       throw;
     }
   } catch (const std::exception& error) {
-    detail::call_back(on_error, Error{errc::refresh_failed, error.what()});
+    detail::invoke_callback(on_error, Error{errc::refresh_failed, error.what()});
   } catch (...) {
     if (!std::current_exception()) throw;  // pthread_cancel() ends the thread
-    detail::call_back(on_error, Error{errc::refresh_failed, "an exception of an unknown type"});
+    detail::invoke_callback(on_error,
+                            Error{errc::refresh_failed, "an exception of an unknown type"});
   }
   return old;
 }

@@ -253,7 +253,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
         // Report an id only when it is seen twice in a row. A new id may be our own, if Redis has
         // granted the lock but the campaign thread has not received the reply yet.
         if (holder && holder == seen && holder != std::exchange(reported, holder))
-          detail::call_back(on_other, std::string(detail::display_id(*holder)));
+          detail::invoke_callback(on_other, std::string(detail::display_id(*holder)));
         seen = std::move(holder);
       } catch (const std::exception&) {  // the campaign reports that Redis is unreachable
       }
@@ -277,7 +277,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
 
   /// Passes `error` to on_error, unless the campaign thread has destroyed the Leader.
   void notify_error(const Error& error) const noexcept {
-    if (!keep_alive_) detail::call_back(on_error_, error);
+    if (!keep_alive_) detail::invoke_callback(on_error_, error);
   }
   /// Reports an exception that is not an Error to on_error, as errc::term_failed. `thrown` is the
   /// exception's text.

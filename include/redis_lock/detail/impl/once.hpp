@@ -48,13 +48,13 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
   const auto read_value = [&] {
     marker = find(milliseconds::zero(), retry_deadline, cancellation).value;
   };
-  if (!run_as_part_of_wait(FunctionRef<void()>{read_value}, cancellation)) return Turn::busy;
-  if (marker) return Turn::done;
-  if (acquire(deadline, retry_deadline, &marker, cancellation)) return Turn::ours;
-  return marker ? Turn::done : Turn::busy;
+  if (!read_before_acquiring(FunctionRef<void()>{read_value}, cancellation)) return Turn::busy;
+  if (marker) return Turn::already_done;
+  if (acquire(deadline, retry_deadline, &marker, cancellation)) return Turn::must_run;
+  return marker ? Turn::already_done : Turn::busy;
 }
 
-REDIS_LOCK_DEFINITION void Once::mark(const std::function<bool()>& should_give_up) {
+REDIS_LOCK_DEFINITION void Once::store_marker(const std::function<bool()>& should_give_up) {
   // Giving up after retry_for would make the job run twice, although no other caller can begin it
   // yet. A lease without expiry counts as a default one here, so that the call still ends.
   const auto give_up_at =

@@ -82,10 +82,10 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
     if (found == states_.end()) found = states_.insert(found, {0, {}, make_state()});
     if (is_releasing) {
       // Another thread may take over an entry whose life has expired. This pointer does not expire
-      // during the release, and unlike life_of_this_thread() it never allocates.
+      // during the release, and unlike thread_lifetime_token() it never allocates.
       found->thread_lifetime = weak_from_this();
     } else {
-      found->thread_lifetime = system::life_of_this_thread();
+      found->thread_lifetime = system::thread_lifetime_token();
     }
     found->thread = thread;
     return *found->state;

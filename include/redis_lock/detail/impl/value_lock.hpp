@@ -64,8 +64,8 @@ class ValueLock : public Lock {
   /// Calls the given function, which reads the value before the lock is acquired. Returns true, or
   /// false if the read failed after `cancellation` was requested. Any other Error is reported as a
   /// failed wait for the lock, and thrown.
-  [[nodiscard]] bool run_as_part_of_wait(const FunctionRef<void()>& read_value,
-                                         const Cancellation* cancellation = nullptr);
+  [[nodiscard]] bool read_before_acquiring(const FunctionRef<void()>& read_value,
+                                           const Cancellation* cancellation = nullptr);
   /// Throws std::system_error with resource_deadlock_would_occur if this thread is computing the
   /// value. `operation` names the call in the message.
   void refuse_if_computing(const char* operation);
@@ -77,7 +77,7 @@ class ValueLock : public Lock {
   void store(std::string_view value, std::chrono::milliseconds ttl);
   /// Makes the coming unlock() leave the lock held in Redis until `time`, as Options::min_hold
   /// does.
-  void keep_after_unlock(Time time);
+  void keep_reserved_until(Time time);
 };
 
 /// The lock and the marker of one call_once(). The marker records that the function has run, and is
@@ -88,9 +88,9 @@ class Once : public ValueLock {
   Once(Client client, const std::string& name, std::chrono::milliseconds period, Options options);
 
   enum class Turn : unsigned char {
-    ours,  // the lock is acquired and there is no marker, so the caller must run f
-    done,  // the marker exists: f has already run
-    busy   // `max_wait` has passed, or the wait was cancelled
+    must_run,      // the lock is acquired and there is no marker, so the caller must run f
+    already_done,  // the marker exists: f has already run
+    busy           // `max_wait` has passed, or the wait was cancelled
   };
   /// Blocks until the lock is acquired or the marker exists, for at most `max_wait`, and returns
   /// which of these happened. If `max_wait` is not positive, tries once. Throws Error.
@@ -100,11 +100,11 @@ class Once : public ValueLock {
   template <class F>
   bool run(F&& f) {
     const auto call = [&](Lock& lock) -> std::string {
-      invoke_with(std::forward<F>(f), lock);
+      invoke_with_optional_argument(std::forward<F>(f), lock);
       return {};
     };
     (void)compute(FunctionRef<std::string(Lock&)>{call});
-    mark();
+    store_marker();
     return true;
   }
 #ifdef __cpp_lib_jthread
@@ -116,7 +116,7 @@ class Once : public ValueLock {
   /// Lock::guarded_set(), but retries a transient error for as long as the lease lasts. If
   /// `should_give_up` is not empty, it is called after each Endpoint::retry_for, and may end the
   /// retries by returning true.
-  void mark(const std::function<bool()>& should_give_up = {});
+  void store_marker(const std::function<bool()>& should_give_up = {});
 
  private:
   std::string name_;

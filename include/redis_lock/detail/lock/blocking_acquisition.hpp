@@ -69,7 +69,7 @@ class BlockingAcquisition : Pinned {
   /// the deadline, or on cancellation.
   void enter_gate() {
     end_reporter_.emplace(state_.dispatcher);
-    thread_lifetime_token_ = &system::life_of_this_thread();
+    thread_lifetime_token_ = &system::thread_lifetime_token();
     contended_ = !state_.gate.try_enter();
     called_at_ = Time::clock::now();
     const auto leave_gate_without_lock = [this] { state_.leave_gate_without_lock(true); };
@@ -157,7 +157,7 @@ class BlockingAcquisition : Pinned {
     const auto message = describe(operation_name_, dispatcher_.name());  // while the object exists
     if (acquired_at_) (void)state_.release(state_.latest_lease, true);
     if (std::exchange(leave_gate_guard_.gate, nullptr)) state_.leave_gate_without_lock(true);
-    if (ExitState::has_begun() && !is_in_callback_) {
+    if (ExitState::is_other_thread_exiting() && !is_in_callback_) {
       const auto now = Time::clock::now();
       sleep_until(std::clamp(deadline_.at(), now, now + longest_block_at_exit), cancellation_);
       if (Time::clock::now() < now + longest_block_at_exit) return;

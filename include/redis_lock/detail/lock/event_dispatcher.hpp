@@ -231,12 +231,12 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   /// Calls on_error on this thread, unless the dispatcher is closed.
   void notify_error(const Error& error) const noexcept {
-    if (const auto function = copy_under_mutex(on_error_)) call_back(*function, error);
+    if (const auto function = copy_under_mutex(on_error_)) invoke_callback(*function, error);
   }
   /// Calls on_wait_ended on this thread, unless the dispatcher is closed.
   void notify_ended_wait(const EndedWait& wait) const noexcept {
     if (const auto functions = copy_under_mutex(user_callbacks_))
-      call_back(functions->on_wait_ended, wait);
+      invoke_callback(functions->on_wait_ended, wait);
   }
 
   /// Returns on_error if it must receive errors even after the lock object is destroyed, as with
@@ -259,7 +259,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     // The callback thread also destroys what the function has captured. The task is tagged with the
     // pool itself, so that ClientState::flush_releases_at_exit() can wait for it.
     ThreadPool::Task task{[function = std::move(receiver), error = std::move(error)] {
-      if (error) call_back(*function, *error);
+      if (error) invoke_callback(*function, *error);
     }};
     if (!callback_threads_->try_post(callback_threads_.get(), std::move(task)))
       task();                        // NOLINT(bugprone-use-after-move)
@@ -344,7 +344,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   }
   /// Waits until no other thread runs the std::stop_callbacks of a lost lease.
   void await_stop_callbacks() const {
-    if (has_posted_stop_request_) callback_threads_->await(&has_posted_stop_request_);
+    if (has_posted_stop_request_) callback_threads_->await_running_tasks(&has_posted_stop_request_);
   }
 
   /// Moves `report` to the end of `to`. Then points the string views in the stored event at strings
@@ -413,11 +413,11 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     // Callbacks must find the token stopped, even if the thread of request_stop_async() is slower.
     if (event.kind == Event::Kind::lost && report.lease) report.lease->request_stop();
     if (const auto functions = copy_under_mutex(user_callbacks_))
-      call_back(functions->on_event, event);
+      invoke_callback(functions->on_event, event);
     if (event.kind == Event::Kind::lost) {
       // Read the callbacks again: has_on_event may have destroyed the lock object.
       if (const auto functions = copy_under_mutex(user_callbacks_))
-        call_back(functions->on_lost, make_error_code(errc::lease_lost));
+        invoke_callback(functions->on_lost, make_error_code(errc::lease_lost));
     }
     if (report.error) notify_error(*report.error);
     guard.lock();

@@ -251,7 +251,7 @@ struct LocalState {
   }
 
   /// Calls mark_held() with the calling thread as the holder. `life` is that thread's
-  /// system::life_of_this_thread().
+  /// system::thread_lifetime_token().
   [[nodiscard]] LeasePtr mark_held_by_this_thread(Time called, Time acquired, bool contended,
                                                   const std::shared_ptr<const void>& life) {
     const auto holder = this_thread.number();

@@ -39,7 +39,7 @@ class QueueOutage {
     // have waited as long.
     const bool is_early = failed_at_ < after(since == never ? entered : since, retry_for);
     out_of_time_if_called_by_ = is_early ? entered : failed_at_ - retry_for;
-    failure_.emplace(failure.unshared());
+    failure_.emplace(failure.deep_copy());
   } catch (const std::exception&) {  // out of memory: the next caller finds the outage itself
   }
 
@@ -47,7 +47,7 @@ class QueueOutage {
   /// none.
   void copy_from(const QueueOutage& other) {
     if (!other.failure_) return;
-    auto failure = other.failure_->unshared();
+    auto failure = other.failure_->deep_copy();
     *this = other;
     failure_ = std::move(failure);
   }
@@ -62,7 +62,7 @@ class QueueOutage {
   /// counts, or `never` if the outage does not concern it.
   [[nodiscard]] Time retry_start_or_throw(Time called, milliseconds retry_for) const {
     if (!failure_ || called > failed_at_ || retry_for > retry_for_) return never;
-    if (called <= out_of_time_if_called_by_) throw failure_->unshared();
+    if (called <= out_of_time_if_called_by_) throw failure_->deep_copy();
     return called;
   }
 

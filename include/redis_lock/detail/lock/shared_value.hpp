@@ -102,7 +102,8 @@ class SharedValue : Pinned {
       if (entry.computing_callers == 0 ||
           Time::clock::now() >= entry.parallel_computation_allowed_at)
         break;
-      entry.computation_ended.wait_until(guard, waitable(entry.parallel_computation_allowed_at));
+      entry.computation_ended.wait_until(guard,
+                                         clamp_for_wait(entry.parallel_computation_allowed_at));
     }
     const auto begun = Time::clock::now();
     entry.parallel_computation_allowed_at = after(begun, interval);

@@ -147,8 +147,9 @@ class WaitMonitor final : public Loop::Job {
       const std::lock_guard guard{monitor_.mutex_};
       // A probe that is late because this process was paused proves nothing about the server.
       const auto next = after(std::max(lock_->schedule.due(), now), monitor_.probe_timeout_);
-      return std::min(trusted_until_,
-                      deadline_.may_move() ? std::min(next, now + Deadline::longest_trust) : next);
+      return std::min(trusted_until_, deadline_.may_move()
+                                          ? std::min(next, now + Deadline::max_recheck_interval)
+                                          : next);
     }
 
     /// Returns whether the wait was aborted because the clock of its deadline was set forward.
@@ -261,7 +262,7 @@ class WaitMonitor final : public Loop::Job {
   }
 
   /// Abandons the probes in progress. Call it when the loop has stopped.
-  void stop() noexcept { batches_.stop(); }
+  void stop() noexcept { batches_.abort_all(); }
 
  private:
   /// The record of a lock that has waiters, or that needs a wake-up because a min_hold has ended.
@@ -305,7 +306,7 @@ class WaitMonitor final : public Loop::Job {
       if (!operation_.advance_and_clean_up()) return;
       const auto now = Time::clock::now();
       for (auto* const lock : locks_) finish_probe(*lock, now);
-      monitor_.batches_.end(*this);
+      monitor_.batches_.remove(*this);
     }
     /// Aborts the probes without applying a result, and gives up their connection.
     void give_up() noexcept { operation_.stop_and_give_back(); }
@@ -388,7 +389,7 @@ class WaitMonitor final : public Loop::Job {
       if (!result || !last) return false;
       result->queue_was_empty = last->queue_was_empty;
       const auto ticks = static_cast<std::uint64_t>(now.time_since_epoch().count());
-      lock.schedule.on_result(*result, sent_at_, now, mix(ticks + lock.last_reply_index));
+      lock.schedule.on_result(*result, sent_at_, now, mix_bits(ticks + lock.last_reply_index));
       for (auto* const wait : lock.waits) wait->on_probe_reply(*result, server_, sent_at_, now);
       // If the wake-up came before Redis had ended the min_hold, repeat it when the key expires.
       const bool is_early =
@@ -443,7 +444,7 @@ class WaitMonitor final : public Loop::Job {
   /// Starts one batch of probes for `locks`, which are all on the same server, and marks each lock
   /// as being probed. If this function throws, the probes of these locks remain due.
   void start_batch(const std::vector<MonitoredLock*>& locks, Time now) {
-    batches_.begin(new_shared<ProbeBatch>(*this, locks));
+    batches_.start(new_shared<ProbeBatch>(*this, locks));
     for (auto* const lock : locks) {
       const auto& waits = lock->waits;
       lock->running_probe_mode =

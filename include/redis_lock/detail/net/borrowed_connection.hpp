@@ -79,7 +79,7 @@ class BorrowedConnection final : public Connection {
   /// Returns a unique text for ECHO, which no reply to the owner of a borrowed context will equal.
   [[nodiscard]] static std::string unique_echo_marker() {
     const auto ticks = static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count());
-    return "redis_lock:" + std::to_string(mix(ticks)) + std::to_string(mix(~ticks));
+    return "redis_lock:" + std::to_string(mix_bits(ticks)) + std::to_string(mix_bits(~ticks));
   }
 
   /// Sends `commands`, and makes sure that the next replies belong to them.

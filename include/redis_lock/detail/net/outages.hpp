@@ -43,9 +43,9 @@ class Outages : Pinned {
   void begin(const Address& server, const Failure& failure, bool is_lost) noexcept try {
     const std::lock_guard guard{mutex_};
     if (const auto outage = find(server); outage == outages_.end()) {
-      outages_.push_back({server, failure.unshared(), is_lost});
+      outages_.push_back({server, failure.deep_copy(), is_lost});
     } else if (outage->only_lost_locks_failed && !is_lost) {
-      *outage = {server, failure.unshared(), false};
+      *outage = {server, failure.deep_copy(), false};
     }
     has_any_ = true;
   } catch (const std::exception&) {  // out of memory: the next release waits, too
@@ -70,7 +70,7 @@ class Outages : Pinned {
     const std::lock_guard guard{mutex_};
     const auto outage = find(server);
     if (outage != outages_.end() && (is_lost || !outage->only_lost_locks_failed))
-      throw outage->failure.unshared();
+      throw outage->failure.deep_copy();
   }
 
  private:

@@ -189,7 +189,8 @@ class PendingConnection : Pinned {
   /// For a master or an ASK target, also records the failure in the Topology and adds the server's
   /// name.
   [[nodiscard]] Failure with_context(Failure failure) const {
-    if (state_ == State::setup) failure = failure.with(without_secrets(failure.what(), endpoint_));
+    if (state_ == State::setup)
+      failure = failure.with_message(without_secrets(failure.what(), endpoint_));
     if (may_succeed_after_reload(failure))
       failure = {failure.code(), failure.what(), Failure::Kind::transient};
     if (purpose_ == Purpose::master) return topology_.on_connect_failure(server_, failure);

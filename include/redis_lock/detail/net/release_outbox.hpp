@@ -248,7 +248,7 @@ class ReleaseOutbox : Pinned {
       try {
         (void)runner_.perform(limits, FunctionRef<ScriptResult(Connection&)>{send});
       } catch (const Failure& why) {
-        failure = why.unshared();
+        failure = why.deep_copy();
       } catch (const std::exception&) {  // out of memory: the releases stay queued
       }
       drive.requeue_unfinished(failure);

@@ -164,11 +164,11 @@ class ReleaseSender final : public Loop::Job {
       while (const auto key = queue_.find_due(now, [this](const PendingRelease& release) {
         return !has_batch_for(topology_.presumed_server_of(topology_.slot_of(release.key())));
       })) {
-        running_batches_.begin(new_shared<ReleaseBatch>(*this, topology_.slot_of(*key)));
+        running_batches_.start(new_shared<ReleaseBatch>(*this, topology_.slot_of(*key)));
       }
       for (const auto slot : take_requested_slots()) {
         if (!has_batch_for(topology_.presumed_server_of(slot)))
-          running_batches_.begin(new_shared<ReleaseBatch>(*this, slot));
+          running_batches_.start(new_shared<ReleaseBatch>(*this, slot));
       }
     } catch (const std::exception&) {  // out of memory: retry later
     }
@@ -182,7 +182,7 @@ class ReleaseSender final : public Loop::Job {
 
   /// Aborts all batches, and returns unconfirmed releases to the queue. Call it when the loop has
   /// stopped.
-  void stop() noexcept { running_batches_.stop(); }
+  void stop() noexcept { running_batches_.abort_all(); }
 
  private:
   /// Sends the due releases for one server.
@@ -200,7 +200,7 @@ class ReleaseSender final : public Loop::Job {
     void advance() noexcept override {
       if (!operation_.advance_and_clean_up()) return;
       driver_.requeue_unfinished(operation_.failure());
-      sender_.running_batches_.end(*this);
+      sender_.running_batches_.remove(*this);
       sender_.loop_.schedule(sender_);
     }
     /// Aborts the batch, and returns its unconfirmed releases to the queue.

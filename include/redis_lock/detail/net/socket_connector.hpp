@@ -64,7 +64,7 @@ class BackgroundTask : Pinned {
         work();
         has_succeeded_ = true;
       } catch (const Failure& failure) {
-        failure_ = failure.unshared();
+        failure_ = failure.deep_copy();
       }
     } catch (const std::exception&) {
       has_no_memory_ = true;
@@ -81,7 +81,7 @@ class BackgroundTask : Pinned {
   /// Blocks until the task has ended, and returns true. Returns false if `time` is reached first.
   bool wait_until(Time time) {
     std::unique_lock guard{mutex_};
-    return ended_condition_.wait_until(guard, waitable(time), [this] { return has_ended_; });
+    return ended_condition_.wait_until(guard, clamp_for_wait(time), [this] { return has_ended_; });
   }
   /// Registers `wake` to be called once, on the thread that ends the task. If the task has already
   /// ended, calls `wake` immediately.
@@ -106,7 +106,7 @@ class BackgroundTask : Pinned {
   void expect_success() const {
     if (has_succeeded_) return;
     if (has_no_memory_) throw std::bad_alloc{};
-    if (failure_) throw failure_->unshared();
+    if (failure_) throw failure_->deep_copy();
     throw Failure{errc::connection_failed, "it was given up", Failure::Kind::transient};
   }
 
@@ -202,7 +202,7 @@ class Resolver {
     hints.ai_socktype = SOCK_STREAM;
     hints.ai_flags = flags;
     addrinfo* found = nullptr;
-    system::start_sockets();
+    system::initialize_sockets();
     if (const int code = ::getaddrinfo(host.c_str(), nullptr, &hints, &found)) return code;
     addresses.reset(found, [](addrinfo* all) { ::freeaddrinfo(all); });
     return found ? 0 : EAI_NONAME;
@@ -249,17 +249,17 @@ class Resolver {
 /// `sockets` is the table in which the socket was opened. Throws Failure or std::bad_alloc.
 [[nodiscard]] inline Context context_of(system::Socket socket, system::OpenSockets& sockets,
                                         const Endpoint& endpoint) {
-  if (system::sockets_wait) system::set_blocking(socket, true);
+  if (system::uses_blocking_sockets) system::set_blocking(socket, true);
   const auto timeout = system::to_timeout(endpoint.command_timeout);
   system::set_timeouts(socket, {timeout, timeout});
   const bool is_tcp = endpoint.unix_socket.empty();
-  if (is_tcp) system::send_at_once(socket);
+  if (is_tcp) system::disable_nagle(socket);
   Context context{::redisConnectFd(socket), ContextCloser{&sockets}};
   if (!context) {
     sockets.close(socket);
     throw std::bad_alloc{};
   }
-  if (!system::sockets_wait) context->flags &= ~REDIS_BLOCK;
+  if (!system::uses_blocking_sockets) context->flags &= ~REDIS_BLOCK;
   if (is_tcp) ::redisEnableKeepAlive(context.get());
   if (context->err)
     throw Failure{errc::connection_failed, context->errstr, Failure::Kind::transient};
@@ -381,7 +381,7 @@ class SocketConnector : Pinned {
       const auto socket = connecting_sockets_[i].fd;
       connecting_sockets_[i] = connecting_sockets_.back();
       connecting_sockets_.pop_back();
-      const int error = system::error_of(socket);
+      const int error = system::connect_error_of(socket);
       if (error == 0) return socket;
       close_failed_socket(socket, error);
       next_attempt_at_ = Time::min();

@@ -452,7 +452,7 @@ class Topology : Pinned {
         !discovery_failure_ || (discovery_failure_->is_transient() && !failure.is_transient());
     const bool is_final =
         !failure.is_transient() && (!discovery_failure_ || !discovery_failure_->is_transient());
-    const auto error = (is_more_specific ? failure : *discovery_failure_).unshared();
+    const auto error = (is_more_specific ? failure : *discovery_failure_).deep_copy();
     discovery_failure_.emplace(error.code(), error.what(),
                                is_final ? Failure::Kind::final : Failure::Kind::transient);
   }

@@ -170,10 +170,11 @@ class TopologyWatcher final : public Loop::Job {
     const auto& sentinel = topology_.endpoint().sentinel;
     const auto& all = listeners_.all();
     // Start at a random node, so that the clients of a cluster spread over its nodes.
-    const auto any = mix(static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count()));
+    const auto any =
+        mix_bits(static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count()));
     while (all.size() < (sentinel ? sentinel->addresses.size() : 1)) {
       const auto index = sentinel ? all.size() : static_cast<std::uint16_t>(any);
-      listeners_.begin(new_shared<DiscoveryListener>(connector_, loop_, index));
+      listeners_.start(new_shared<DiscoveryListener>(connector_, loop_, index));
     }
     sentinel ? on_new_master_() : loop_.schedule(*all.front());
   } catch (const std::exception&) {  // out of memory: try again shortly
@@ -181,7 +182,7 @@ class TopologyWatcher final : public Loop::Job {
   }
 
   /// Closes the connections. Call it when the loop has stopped.
-  void stop() noexcept { listeners_.stop(); }
+  void stop() noexcept { listeners_.abort_all(); }
 
  private:
   const std::shared_ptr<Connector> connector_;

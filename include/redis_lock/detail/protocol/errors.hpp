@@ -343,7 +343,7 @@ inline void expect_reply(const Reply& reply, bool has_expected_type, const char*
 
 /// Returns a copy of `failure` whose message begins with the name of the server.
 [[nodiscard]] inline Failure with_server_name(const std::string& server, const Failure& failure) {
-  return failure.with(server + ": " + failure.what());
+  return failure.with_message(server + ": " + failure.what());
 }
 
 }  // namespace redis_lock::detail

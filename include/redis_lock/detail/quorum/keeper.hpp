@@ -154,7 +154,7 @@ class QuorumKeeper final : public Loop::Job {
         if (quorum.majority_needs_failed_nodes())
           channels_->throw_unless_worth_retrying(lease.get(), end);
         if (Time::clock::now() >= lease_end) throw channels_->no_majority_failure(lease.get());
-        step_finished_.wait_until(guard, waitable(lease_end));
+        step_finished_.wait_until(guard, clamp_for_wait(lease_end));
       }
     } catch (...) {
       lease->quorum.abandon_extension();
