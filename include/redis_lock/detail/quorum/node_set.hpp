@@ -103,7 +103,7 @@ class NodeSet : Pinned {
     return std::min(shortest_endpoint_timeout_, std::max(expire / 10, milliseconds{20}));
   }
   /// Returns the nodes of the current process.
-  [[nodiscard]] const std::vector<Node*>& all() const { return process_->all; }
+  [[nodiscard]] const std::vector<Node*>& all_nodes() const { return process_->all_nodes; }
 
   /// Schedules the background work that an operation leaves: sending pending releases, reading
   /// pending replies, and maintaining idle connections.
@@ -184,11 +184,12 @@ class NodeSet : Pinned {
                               nodes.shortest_among_endpoints(&Endpoint::connect_timeout) +
                                   3 * nodes.shortest_among_endpoints(&Endpoint::command_timeout),
                               Renewer::Hooks{renew, nullptr});
-      for (const auto& client : nodes.clients_) all.push_back(&QuorumClientState::of(*client).node);
+      for (const auto& client : nodes.clients_)
+        all_nodes.push_back(&QuorumClientState::of(*client).node);
       loop->add(renewer);
       loop->add(maintenance);
       loop->add(keeper);
-      keeper->create_channels(all, nodes.min_request_timeout(longest));
+      keeper->create_channels(all_nodes, nodes.min_request_timeout(longest));
     }
 
     /// Stops the three jobs, and sends the remaining releases without waiting for their replies.
@@ -207,7 +208,7 @@ class NodeSet : Pinned {
     std::shared_ptr<Renewer> renewer;
     const std::shared_ptr<Maintenance> maintenance =
         new_shared<Maintenance>(*loop, [this] { return nodes.maintain_connections(); });
-    std::vector<Node*> all;
+    std::vector<Node*> all_nodes;
   };
 
   /// How long pending replies and untaken connections are left for the next caller, before the I/O
