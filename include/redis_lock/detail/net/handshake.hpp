@@ -3,7 +3,6 @@
 // What a new connection needs before it accepts commands: credentials, certificates and the TLS
 // handshake.
 
-#include <algorithm>
 #include <cerrno>
 #include <cstddef>
 #include <exception>
@@ -28,9 +27,7 @@
 #include <openssl/ssl.h>
 #include <openssl/x509v3.h>
 
-#include <algorithm>
 #include <array>
-#include <memory>
 #include <string_view>
 #endif
 

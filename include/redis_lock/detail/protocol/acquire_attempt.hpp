@@ -4,7 +4,6 @@
 
 #include <algorithm>
 #include <array>
-#include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <cstdlib>
@@ -18,7 +17,6 @@
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
-#include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
