@@ -251,7 +251,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   [[nodiscard]] bool acquire_unless_stopped(const char* operation, const detail::Deadline& deadline,
                                             const std::stop_token& token);
 #endif
-  [[nodiscard]] bool acquire_for(const detail::LockRequest& request);
+  [[nodiscard]] bool acquire_with_request(const detail::LockRequest& request);
   void throw_if_held_by_caller(const char* operation) const;
   [[nodiscard]] const Options& validated_options() const noexcept;
   /// Starts the wait of an async_lock(). Defined in detail/impl/async.hpp.

@@ -177,7 +177,7 @@ class REDIS_LOCK_CAPABILITY("mutex") SharedLock : public GuardingLock<detail::Si
                                                    const detail::Deadline& deadline,
                                                    const std::stop_token& token);
 #endif
-  void refuse_writer(const char* operation) const;
+  void throw_if_caller_is_writer(const char* operation) const;
 
   detail::ProcessLocal<detail::ReaderStates>&
       readings_;  // owned, but not deleted if other threads may still use it

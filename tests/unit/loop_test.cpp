@@ -62,9 +62,9 @@ class ALoopWithSockets : public ALoop, public ::testing::WithParamInterface<bool
     const auto other = std::make_shared<Job>();
     others.peer_sends("x");
     loop->add(other);
-    loop->wait_for(*other, {{others.ours(), POLLIN, 0}}, never);
+    loop->schedule_when_ready(*other, {{others.ours(), POLLIN, 0}}, never);
     EXPECT_TRUE(eventually([&] { return other->steps == 1; }));
-    loop->end(*other);
+    loop->remove_and_wait(*other);
     return job->steps;
   }
 };
@@ -72,21 +72,21 @@ INSTANTIATE_TEST_SUITE_P(, ALoopWithSockets, ::testing::Bool(),
                          [](const auto& test) { return test.param ? "ByEpoll" : "ByPoll"; });
 
 TEST_P(ALoopWithSockets, RunsAJobThatCanWrite) {
-  loop->wait_for(*job, {{sockets.ours(), POLLOUT, 0}}, never);
+  loop->schedule_when_ready(*job, {{sockets.ours(), POLLOUT, 0}}, never);
   EXPECT_TRUE(eventually([this] { return job->steps == 1; }));
 }
 
 TEST_P(ALoopWithSockets, RunsAJobOnceForEachWait) {
   sockets.peer_sends("x");
   for (const int steps : {1, 2}) {
-    loop->wait_for(*job, {{sockets.ours(), POLLIN, 0}}, never);
+    loop->schedule_when_ready(*job, {{sockets.ours(), POLLIN, 0}}, never);
     ASSERT_TRUE(eventually([&] { return job->steps == steps; }));
     EXPECT_EQ(steps_after_a_poll(), steps);
   }
 }
 
 TEST_P(ALoopWithSockets, RunsNoJobForAForgottenSocket) {
-  loop->wait_for(*job, {{sockets.ours(), POLLIN, 0}}, never);
+  loop->schedule_when_ready(*job, {{sockets.ours(), POLLIN, 0}}, never);
   loop->forget_sockets_of(*job);
   EXPECT_EQ(steps_after_a_poll(), 0);  // a poll() that began earlier still has the socket
   sockets.peer_sends("x");
@@ -95,7 +95,7 @@ TEST_P(ALoopWithSockets, RunsNoJobForAForgottenSocket) {
 
 TEST_P(ALoopWithSockets, RunsAJobForItsSocketTimeOrWaker) {
   job->step = [this] { loop->forget_sockets_of(*job); };
-  loop->wait_for(*job, {{sockets.ours(), POLLIN, 0}}, never);
+  loop->schedule_when_ready(*job, {{sockets.ours(), POLLIN, 0}}, never);
   EXPECT_EQ(job->steps, 0);
   sockets.peer_sends("x");
   ASSERT_TRUE(eventually([this] { return job->steps == 1; }));
@@ -110,7 +110,8 @@ TEST_P(ALoopWithSockets, RunsAJobForItsSocketTimeOrWaker) {
 TEST_P(ALoopWithSockets, RunsAJobForAnyOfItsSockets) {
   SocketPair others;
   for (int i = 0; i < 2; ++i) {
-    loop->wait_for(*job, {{sockets.ours(), POLLIN, 0}, {others.ours(), POLLIN, 0}}, never);
+    loop->schedule_when_ready(*job, {{sockets.ours(), POLLIN, 0}, {others.ours(), POLLIN, 0}},
+                              never);
     const auto& pair = i == 0 ? sockets : others;
     pair.peer_sends("x");
     ASSERT_TRUE(eventually([&] { return job->steps == i + 1; }));
@@ -118,7 +119,7 @@ TEST_P(ALoopWithSockets, RunsAJobForAnyOfItsSockets) {
     char byte = 0;  // left unread, it would also end the next wait
     ASSERT_EQ(system::recv(pair.ours(), &byte, 1, 0), 1);
   }
-  loop->end(*job);  // before the sockets are closed
+  loop->remove_and_wait(*job);  // before the sockets are closed
 }
 
 TEST_F(ALoop, ServesUrgentJobsFirst) {
@@ -144,7 +145,7 @@ TEST_F(ALoop, EndsAJobAfterItsStepHasFinished) {
   };
   loop->schedule(*job);
   ASSERT_TRUE(eventually([this] { return job->steps == 1; }));
-  loop->end(*job);
+  loop->remove_and_wait(*job);
   EXPECT_TRUE(is_over);
 }
 
@@ -152,7 +153,7 @@ TEST_F(ALoop, IgnoresTheWakerOfADestroyedJob) {
   const auto call = loop->waker_for(*job);
   call();
   ASSERT_TRUE(eventually([this] { return job->steps == 1; }));
-  loop->end(*job);
+  loop->remove_and_wait(*job);
   call();
   std::this_thread::sleep_for(10ms);
   EXPECT_EQ(job->steps, 1);
@@ -195,8 +196,8 @@ TEST(GateWithoutThreads, LetsWaitersInInOrder) {
   for (auto* const waiter : {&first, &second, &third}) EXPECT_FALSE(gate.enqueue(*waiter));
   gate.leave();
   EXPECT_EQ(first.wakes, 1);
-  EXPECT_FALSE(gate.has_entered(second));
-  EXPECT_TRUE(gate.has_entered(first));
+  EXPECT_FALSE(gate.try_enter_queued(second));
+  EXPECT_TRUE(gate.try_enter_queued(first));
   gate.leave();
   EXPECT_TRUE(gate.dequeue(second)) << "cancelled between being let in and beginning";
   EXPECT_FALSE(gate.dequeue(third));
@@ -211,7 +212,7 @@ TEST(GateWithoutThreads, WakesAWaiterWhenTheGateOpens) {
   EXPECT_FALSE(gate.enqueue(waiter));
   ASSERT_TRUE(gate.leave_unordered());
   EXPECT_EQ(waiter.wakes, 1);
-  EXPECT_TRUE(gate.has_entered(waiter));
+  EXPECT_TRUE(gate.try_enter_queued(waiter));
   EXPECT_FALSE(gate.try_enter());
 }
 

@@ -59,13 +59,13 @@ class RetryTimer {
 
   /// Records an attempt that failed at `now`. If the attempt made any progress, the outage is
   /// counted from `now` again. A completed wait also resets the back-off.
-  void failed(Progress progress, Time now) {
+  void record_failure(Progress progress, Time now) {
     if (progress != Progress::none || outage_since_ == never) outage_since_ = now;
     if (progress == Progress::completed_wait) backoff_ = {};
   }
 
   /// Returns the time at which the operation must stop retrying: `retry_for` after the start of the
-  /// outage. Call failed() first.
+  /// outage. Call record_failure() first.
   [[nodiscard]] Time give_up_at(milliseconds retry_for) const {
     return after(outage_since_, retry_for);
   }

@@ -98,7 +98,7 @@ class ExitState {
    public:
     /// Returns whether the calling thread runs exit(), and the object is older than that call. A
     /// younger object, such as a local variable of a static destructor, is destroyed as usual.
-    [[nodiscard]] bool is_exiting() const noexcept {
+    [[nodiscard]] bool must_survive_exit() const noexcept {
       return is_exiting_thread() && !was_created_during_exit_;
     }
 
@@ -144,14 +144,14 @@ class ExitState {
   /// threads, the destructor of such a variable cannot distinguish exit() from the end of the
   /// thread.
   static void detect_exit_on_this_thread() noexcept {
-    struct ExitDetector : Pinned {
-      ~ExitDetector() {
+    struct ThreadEndHook : Pinned {
+      ~ThreadEndHook() {
         const auto before = std::exchange(thread_state(), ThreadState::ending);
         if (before == ThreadState::in_library_work || system::is_main_thread())
           system::ExitFunctions::add(on_exit_started);
       }
     };
-    thread_local const ExitDetector of_thread;
+    thread_local const ThreadEndHook of_thread;
     static_cast<void>(of_thread);
   }
 
@@ -162,7 +162,7 @@ class ExitState {
     acquire_pause_end_ = Time::clock::now() + acquire_pause;
     wait_timeout_count_ = 0;
     exiting_thread_ = this_thread_number();
-    system::OpenSockets::of_this_copy().end_waits();
+    system::OpenSockets::of_this_copy().shut_down_waiting();
   }
 
   /// The this_thread_number() of the thread that runs exit(), or 0 if there is none.

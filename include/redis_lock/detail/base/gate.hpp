@@ -82,7 +82,7 @@ class Gate {
   }
 
   /// Queues `waiter` without blocking. Returns true if it has entered immediately. Otherwise its
-  /// wake() is called when it should try has_entered().
+  /// wake() is called when it should try try_enter_queued().
   [[nodiscard]] bool enqueue(Waiter& waiter) {
     const std::lock_guard guard{mutex_};
     waiter.is_admitted_ = false;
@@ -92,7 +92,7 @@ class Gate {
   }
   /// Tries to admit a queued waiter, and returns whether it is now inside. Call it after the waiter
   /// was woken.
-  [[nodiscard]] bool has_entered(Waiter& waiter) {
+  [[nodiscard]] bool try_enter_queued(Waiter& waiter) {
     const std::lock_guard guard{mutex_};
     return try_admit(waiter);
   }

@@ -111,7 +111,7 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
     job.id_ = 0;
   }
   /// Removes `job`, and waits for its running step to finish, unless called from that step.
-  void end(Job& job) {
+  void remove_and_wait(Job& job) {
     remove(job);
     std::unique_lock guard{mutex_};
     step_finished_.wait(guard, [&] {
@@ -137,7 +137,7 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
   /// Schedules one step of `job` for when one of `sockets` is ready, or at `due` at the latest.
   /// Replaces what the job was waiting for, except that a step that is due immediately still runs.
   /// Throws Failure if the system cannot watch a socket.
-  void wait_for(Job& job, const std::vector<pollfd>& sockets, Time due) {
+  void schedule_when_ready(Job& job, const std::vector<pollfd>& sockets, Time due) {
     const std::lock_guard guard{mutex_};
     if (job.id_ == 0) return;
     const auto is_same = [](const pollfd& one, const pollfd& other) {

@@ -300,7 +300,7 @@ using StandardStreamGuard = NothingToBlock;
 /// Returns the descriptor to use, or -1 with errno set if no higher number is available. The
 /// original number is closed in both cases. Any other `descriptor`, including -1, is returned
 /// unchanged.
-[[nodiscard]] inline int above_standard_streams(int descriptor) noexcept {
+[[nodiscard]] inline int move_above_standard_streams(int descriptor) noexcept {
   if (descriptor < 0 || descriptor > STDERR_FILENO) return descriptor;
   const PthreadCancelGuard no_cancellation;
   const int higher = ::fcntl(descriptor, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);

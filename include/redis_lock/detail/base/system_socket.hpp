@@ -146,7 +146,7 @@ inline void initialize_sockets() noexcept {
 }
 
 /// Returns the text for an error of getaddrinfo().
-[[nodiscard]] inline std::string message_of_look_up(int error) {
+[[nodiscard]] inline std::string message_of_getaddrinfo(int error) {
 #ifdef _WIN32
   return std::system_category().message(error);
 #else
@@ -163,9 +163,9 @@ inline void initialize_sockets() noexcept {
   return with_errno_on_failure(::WSASocketW(family, SOCK_STREAM, 0, nullptr, 0,
                                             WSA_FLAG_OVERLAPPED | WSA_FLAG_NO_HANDLE_INHERIT));
 #elif defined(SOCK_CLOEXEC)
-  return above_standard_streams(::socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
+  return move_above_standard_streams(::socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
 #else  // macOS
-  const Socket socket = above_standard_streams(::socket(family, SOCK_STREAM, 0));
+  const Socket socket = move_above_standard_streams(::socket(family, SOCK_STREAM, 0));
   const int on = 1;
   if (socket == no_socket) return socket;
   ::fcntl(socket, F_SETFD, FD_CLOEXEC);
@@ -195,7 +195,7 @@ class OpenSockets {
   [[nodiscard]] static Socket open(int family) noexcept { return open_socket(family); }
   static void close(Socket socket) noexcept { ::closesocket(socket); }
   static void mark_waiting(Socket, bool) noexcept {}
-  static void end_waits() noexcept {}
+  static void shut_down_waiting() noexcept {}
 #else
   /// Opens a socket with open_socket(), records it, and returns it. Returns no_socket if the socket
   /// cannot be opened. If out of memory, the socket is not recorded, and forked children keep it
@@ -222,7 +222,7 @@ class OpenSockets {
   }
   /// Shuts down every socket with a pending blocking command, so that Redis drops those waiters
   /// immediately.
-  void end_waits() noexcept {
+  void shut_down_waiting() noexcept {
     for_each([](Socket socket, std::atomic<State>& state) {
       if (state == State::waiting) ::shutdown(socket, shutdown_both);
     });
@@ -348,11 +348,11 @@ class WakeupFd : Pinned {
  public:
   WakeupFd() noexcept {
 #if defined(__linux__)
-    descriptors_.fill(above_standard_streams(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)));
+    descriptors_.fill(move_above_standard_streams(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)));
 #elif !defined(_WIN32)
     if (::pipe(descriptors_.data()) != 0) return;
     for (int& end : descriptors_) {
-      end = above_standard_streams(end);
+      end = move_above_standard_streams(end);
       ::fcntl(end, F_SETFD, FD_CLOEXEC);
       ::fcntl(end, F_SETFL, O_NONBLOCK);
     }
@@ -397,7 +397,7 @@ class WakeupFd : Pinned {
 class Epoll : Pinned {
  public:
 #ifdef __linux__
-  Epoll() noexcept : epoll_fd_(above_standard_streams(::epoll_create1(EPOLL_CLOEXEC))) {}
+  Epoll() noexcept : epoll_fd_(move_above_standard_streams(::epoll_create1(EPOLL_CLOEXEC))) {}
   ~Epoll() {
     if (is_open()) close_socket(epoll_fd_);
   }

@@ -32,7 +32,7 @@ namespace detail {
 /// and sets `error` to the code of the std::system_error, or to not_enough_memory for any other
 /// exception. Disables pthread_cancel() meanwhile.
 template <class Work>
-bool without_exceptions(std::error_code& error, Work&& work) noexcept {
+bool catch_as_error_code(std::error_code& error, Work&& work) noexcept {
   const PthreadCancelGuard no_cancellation;
   error.clear();
   try {
@@ -87,12 +87,12 @@ void BasicLock<Backend>::lock() {
 
 template <class Backend>
 bool BasicLock<Backend>::try_lock() {
-  return acquire_for({"try_lock", detail::Time::min(), detail::never, nullptr});
+  return acquire_with_request({"try_lock", detail::Time::min(), detail::never, nullptr});
 }
 
 template <class Backend>
 bool BasicLock<Backend>::acquire_until(const detail::Deadline& deadline) {
-  return acquire_for({"try_lock", deadline, deadline, nullptr});
+  return acquire_with_request({"try_lock", deadline, deadline, nullptr});
 }
 
 template <class Backend>
@@ -102,20 +102,20 @@ void BasicLock<Backend>::unlock() noexcept {
 
 template <class Backend>
 void BasicLock<Backend>::lock(std::error_code& error) noexcept {
-  detail::without_exceptions(error, [this] {
-    return acquire_for({"lock", detail::never, detail::never, nullptr});
+  detail::catch_as_error_code(error, [this] {
+    return acquire_with_request({"lock", detail::never, detail::never, nullptr});
   });
 }
 
 template <class Backend>
 bool BasicLock<Backend>::try_lock(std::error_code& error) noexcept {
-  return detail::without_exceptions(error, [this] { return try_lock(); });
+  return detail::catch_as_error_code(error, [this] { return try_lock(); });
 }
 
 template <class Backend>
 void BasicLock<Backend>::unlock(std::error_code& error) noexcept {
-  detail::without_exceptions(error,
-                             [this] { return state_->entry_points().release(*state_), true; });
+  detail::catch_as_error_code(error,
+                              [this] { return state_->entry_points().release(*state_), true; });
 }
 
 #ifdef __cpp_lib_jthread
@@ -124,7 +124,7 @@ bool BasicLock<Backend>::acquire_unless_stopped(const char* operation,
                                                 const detail::Deadline& deadline,
                                                 const std::stop_token& token) {
   return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
-    return acquire_for({operation, deadline, deadline, cancellation});
+    return acquire_with_request({operation, deadline, deadline, cancellation});
   });
 }
 

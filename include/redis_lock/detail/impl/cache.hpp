@@ -133,9 +133,9 @@ inline constexpr milliseconds min_refresh_interval{1000};
   return std::max(terms.refresh_before, ttl - terms.refresh_after);
 }
 
-REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::find(milliseconds refresh_before,
-                                                       const Deadline& retry_deadline,
-                                                       Cancellation* cancellation) {
+REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::fetch_value(milliseconds refresh_before,
+                                                              const Deadline& retry_deadline,
+                                                              Cancellation* cancellation) {
   const auto key = key_of_value();
   Commands commands;
   commands.add({"GET", key}).expect_data();
@@ -171,7 +171,7 @@ REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
                                               std::optional<std::string>* found,
                                               Cancellation* cancellation) {
   const auto* const operation = deadline.at() == never ? "lock" : "try_lock";
-  refuse_if_computing(operation);
+  throw_if_computing(operation);
   const auto key = key_of_value();
   AwaitedValue value{key};
   const bool acquired = (state().*state().entry_points().acquire)(
@@ -185,13 +185,13 @@ REDIS_LOCK_DEFINITION bool ValueLock::await_value(Time called, const Deadline& d
   const auto wait_at_server = [&] {
     if (shares_slot_with_value()) return acquire(deadline, deadline, &value);
     const bool is_acquired = acquire(deadline, deadline, nullptr);
-    value = find(milliseconds::zero(), deadline).value;
+    value = fetch_value(milliseconds::zero(), deadline).value;
     return is_acquired;
   };
   // A callback may be running on behalf of the caller at the front of the queue. If the callback
   // queued after that caller, they would deadlock.
   if (is_in_callback()) return wait_at_server();
-  refuse_if_computing(deadline.at() == never ? "lock" : "try_lock");
+  throw_if_computing(deadline.at() == never ? "lock" : "try_lock");
 
   const auto& endpoint = state().backend().client().endpoint();
   const SharedValue shared{value_identity()};
@@ -237,7 +237,7 @@ REDIS_LOCK_DEFINITION bool ValueLock::read_before_acquiring(const FunctionRef<vo
   return true;
 }
 
-REDIS_LOCK_DEFINITION void ValueLock::refuse_if_computing(const char* operation) {
+REDIS_LOCK_DEFINITION void ValueLock::throw_if_computing(const char* operation) {
   const auto is_same_value = [this](const ValueLock& outer) {
     const auto& client = state().backend().client();
     const auto& outer_client = outer.state().backend().client();
@@ -370,7 +370,7 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   Cache copy = *this;  // exit() may destroy a static Cache while this thread waits for the lock
   const bool is_guarded = mutex.shares_slot_with_value();
   detail::ValueLock::Found found;
-  const auto find_now = [&] { found = mutex.find(refresh_before, deadline); };
+  const auto find_now = [&] { found = mutex.fetch_value(refresh_before, deadline); };
   bool is_acquired = false;
   try {
     (void)mutex.read_before_acquiring(detail::FunctionRef<void()>{find_now});
@@ -385,7 +385,7 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   }
 
   const auto compute_and_store = [&](bool stores) {
-    if (!stores) mutex.refuse_if_computing("lock");  // the thread would wait for its own result
+    if (!stores) mutex.throw_if_computing("lock");  // the thread would wait for its own result
     std::chrono::milliseconds ttl{};
     const auto create_value = [&](Lock& lock) {
       auto entry = create(lock);

@@ -268,8 +268,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     elected_at = detail::Time::clock::now();
     must_release_lock_ = true;
     struct Term {
-      Campaign& of;
-      ~Term() { of.release_lock(); }
+      Campaign& campaign;
+      ~Term() { campaign.release_lock(); }
     } const term{*this};
     const std::stop_callback on_loss{lock_.lost_token(), [this] { end_round(); }};
     term_function_(round_stop_source_.get_token(), lock_.fencing_token());

@@ -34,8 +34,8 @@ namespace detail {
 /// Checks the sizes of an application's Lua script, which is to run while the lock is held. Throws
 /// std::invalid_argument if a key is longer than size_limit::name, or if the text or an argument is
 /// longer than size_limit::value.
-inline void check_script(std::string_view script, const std::vector<std::string>& keys,
-                         const std::vector<std::string>& arguments) {
+inline void validate_guarded_script(std::string_view script, const std::vector<std::string>& keys,
+                                    const std::vector<std::string>& arguments) {
   require_size("script", script, size_limit::value);
   for (const auto& key : keys) require_size("a key", key, size_limit::name);
   for (const auto& argument : arguments) require_size("an argument", argument, size_limit::value);
@@ -61,7 +61,7 @@ template <class Backend>
 Reply GuardingLock<Backend>::guarded_eval(std::string_view script,
                                           const std::vector<std::string>& keys,
                                           const std::vector<std::string>& arguments) {
-  detail::check_script(script, keys, arguments);
+  detail::validate_guarded_script(script, keys, arguments);
   return this->state().evaluate("guarded_eval", script, keys, arguments);
 }
 
@@ -72,7 +72,7 @@ Reply GuardingLock<Backend>::guarded_once(const std::string& done, std::chrono::
                                           const std::vector<std::string>& arguments) {
   detail::require(ttl > ttl.zero(), "ttl must be positive");
   detail::require_size("done", done, detail::size_limit::name);
-  detail::check_script(script, keys, arguments);
+  detail::validate_guarded_script(script, keys, arguments);
   const auto expire = std::to_string(detail::clamp_duration(ttl).count());
   const detail::KeptReply kept{done, expire};
   return this->state().evaluate("guarded_once", script, keys, arguments, &kept);

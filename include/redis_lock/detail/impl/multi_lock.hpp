@@ -36,7 +36,7 @@ REDIS_LOCK_DEFINITION MultiLock::MultiLock(Client client, std::vector<std::strin
   try {
     for (; made < size_; ++made) new (locks_ + made) Lock{client, std::move(names[made]), options};
   } catch (...) {
-    destroy(made);
+    destroy_first_locks(made);
     throw;
   }
 }
@@ -49,10 +49,10 @@ REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
     auto& state = locks_[i - 1].state();
     state.entry_points().close(state, true);
   }
-  destroy(size_);
+  destroy_first_locks(size_);
 }
 
-REDIS_LOCK_DEFINITION void MultiLock::destroy(std::size_t count) noexcept {
+REDIS_LOCK_DEFINITION void MultiLock::destroy_first_locks(std::size_t count) noexcept {
   while (count > 0) locks_[--count].~Lock();
   // Other threads may still use a static MultiLock while exit() destroys it, as with a Lock.
   if (detail::ExitState::is_exiting_thread()) return detail::keep_reachable(locks_);

@@ -46,7 +46,7 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
   const auto retry_deadline = tries_once ? never : deadline;
   std::optional<std::string> marker;
   const auto read_value = [&] {
-    marker = find(milliseconds::zero(), retry_deadline, cancellation).value;
+    marker = fetch_value(milliseconds::zero(), retry_deadline, cancellation).value;
   };
   if (!read_before_acquiring(FunctionRef<void()>{read_value}, cancellation)) return Turn::busy;
   if (marker) return Turn::already_done;

@@ -100,7 +100,7 @@ class OrderedLock {
   // so that OrderedLock does not depend on the Backend.
   template <class Backend>
   static bool acquire_as(void* lock, const LockRequest& request) {
-    return static_cast<BasicLock<Backend>*>(lock)->acquire_for(request);
+    return static_cast<BasicLock<Backend>*>(lock)->acquire_with_request(request);
   }
   template <class Backend>
   REDIS_LOCK_NOT_ANALYSED static void unlock_as(void* lock) noexcept {

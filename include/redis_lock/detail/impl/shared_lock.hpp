@@ -211,14 +211,14 @@ REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
   if (state().entry_points().can_be_destroyed(state(), is_read)) delete &readings_;
 }
 
-REDIS_LOCK_DEFINITION void SharedLock::refuse_writer(const char* operation) const {
+REDIS_LOCK_DEFINITION void SharedLock::throw_if_caller_is_writer(const char* operation) const {
   if (owns_lock()) state().throw_if_held_by_caller(operation);
 }
 
 REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
                                                       const detail::Deadline& deadline,
                                                       const detail::Deadline& retry_deadline) {
-  if (deadline.at() == detail::never) refuse_writer(operation);
+  if (deadline.at() == detail::never) throw_if_caller_is_writer(operation);
   const detail::ThreadReaderGuard mine{readings_};
   return (*mine.*mine->entry_points().acquire)(operation, deadline, retry_deadline, nullptr,
                                                nullptr);
@@ -230,16 +230,16 @@ REDIS_LOCK_DEFINITION void SharedLock::unlock_shared() noexcept {
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::lock_shared(std::error_code& error) noexcept {
-  detail::without_exceptions(
+  detail::catch_as_error_code(
       error, [this] { return acquire_shared("lock_shared", detail::never, detail::never); });
 }
 
 REDIS_LOCK_DEFINITION bool SharedLock::try_lock_shared(std::error_code& error) noexcept {
-  return detail::without_exceptions(error, [this] { return try_lock_shared(); });
+  return detail::catch_as_error_code(error, [this] { return try_lock_shared(); });
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::unlock_shared(std::error_code& error) noexcept {
-  detail::without_exceptions(error, [this] {
+  detail::catch_as_error_code(error, [this] {
     const detail::ThreadReaderGuard mine{readings_, true};
     return mine->entry_points().release(*mine), true;
   });
@@ -248,7 +248,7 @@ REDIS_LOCK_DEFINITION void SharedLock::unlock_shared(std::error_code& error) noe
 #ifdef __cpp_lib_jthread
 REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared_unless_stopped(
     const char* operation, const detail::Deadline& deadline, const std::stop_token& token) {
-  if (deadline.at() == detail::never) refuse_writer(operation);
+  if (deadline.at() == detail::never) throw_if_caller_is_writer(operation);
   const detail::ThreadReaderGuard mine{readings_};
   return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
     return (*mine.*mine->entry_points().acquire)(operation, deadline, deadline, cancellation,

@@ -27,7 +27,7 @@ class ValueLock : public Lock {
  public:
   using Lock::Lock;
 
-  /// The result of find().
+  /// The result of fetch_value().
   struct Found {
     std::optional<std::string> value{};
     /// If the value is due for a refresh, a time shortly before it expires. Otherwise nothing.
@@ -36,8 +36,8 @@ class ValueLock : public Lock {
   /// Reads the value. It is due for a refresh if at most `refresh_before` of its lifetime is left,
   /// unless `refresh_before` is 0. If Redis is unreachable, throws Error not much later than
   /// `retry_deadline` or the cancellation.
-  [[nodiscard]] Found find(milliseconds refresh_before, const Deadline& retry_deadline,
-                           Cancellation* cancellation = nullptr);
+  [[nodiscard]] Found fetch_value(milliseconds refresh_before, const Deadline& retry_deadline,
+                                  Cancellation* cancellation = nullptr);
   /// Returns the Redis key of the value.
   [[nodiscard]] std::string key_of_value() const;
   /// Returns whether one script can access both the value and this lock. That is false only if they
@@ -68,7 +68,7 @@ class ValueLock : public Lock {
                                            const Cancellation* cancellation = nullptr);
   /// Throws std::system_error with resource_deadlock_would_occur if this thread is computing the
   /// value. `operation` names the call in the message.
-  void refuse_if_computing(const char* operation);
+  void throw_if_computing(const char* operation);
   /// Computes the value: returns the result of `create(*this)`. During that call, any attempt of
   /// this thread to acquire() the same value throws, because it would deadlock.
   [[nodiscard]] std::string compute(const FunctionRef<std::string(Lock&)>& create);

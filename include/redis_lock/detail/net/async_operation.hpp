@@ -197,11 +197,11 @@ class AsyncOperation : Pinned {
   /// Asks the loop to run the job when a socket is ready or the next timer is due.
   void register_with_loop() {
     if (pending_connection_) {
-      loop_.wait_for(job_, pending_connection_->polled(),
-                     std::min(pending_connection_->due(), give_up_at_));
+      loop_.schedule_when_ready(job_, pending_connection_->polled(),
+                                std::min(pending_connection_->due(), give_up_at_));
     } else if (connection_) {
-      loop_.wait_for(job_, {(ask_connection_ ? ask_connection_ : connection_)->polled()},
-                     next_run_at_);
+      loop_.schedule_when_ready(job_, {(ask_connection_ ? ask_connection_ : connection_)->polled()},
+                                next_run_at_);
     } else {
       loop_.schedule_at(job_, next_run_at_);
     }

@@ -87,7 +87,7 @@ class RetryPolicy {
       if (is_timeout && !topology_.can_fail_over()) connector_.require_ping();
     }
     const auto error = connection ? topology_.with_server_name(*connection, failure) : failure;
-    retry_timer_.failed(connection ? connection->progress() : Progress::none, now);
+    retry_timer_.record_failure(connection ? connection->progress() : Progress::none, now);
     const bool is_silent = is_timeout && !connection && !topology_.can_fail_over() &&
                            !retries_unresponsive_server(limits_.retry_for);
     if (is_new) give_up_at_ = retry_timer_.give_up_at(limits_.retry_for);

@@ -213,7 +213,7 @@ class Resolver {
     const system::StandardStreamGuard guard;
     Addresses addresses;
     if (const int code = call_getaddrinfo(host, 0, addresses)) {
-      throw Failure{errc::connection_failed, system::message_of_look_up(code),
+      throw Failure{errc::connection_failed, system::message_of_getaddrinfo(code),
                     Failure::Kind::transient};
     }
     return addresses;

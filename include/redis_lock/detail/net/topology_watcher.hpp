@@ -56,10 +56,12 @@ class DiscoveryListener final : public Loop::Job {
         next_run_at_ = std::min(next_run_at_, last_query_at_ + min_poll_interval);
       if (!awaits_replies_ && now >= next_run_at_) {
         if (!connection_ && !connect())
-          return loop_.wait_for(*this, pending_connection_->polled(), pending_connection_->due());
+          return loop_.schedule_when_ready(*this, pending_connection_->polled(),
+                                           pending_connection_->due());
         send_query(now);
       }
-      if (connection_) return loop_.wait_for(*this, {connection_->polled()}, next_run_at_);
+      if (connection_)
+        return loop_.schedule_when_ready(*this, {connection_->polled()}, next_run_at_);
     } catch (const std::exception&) {  // the server is unreachable, or out of memory
       give_up();
       if (is_cluster_) ++server_index_;

@@ -180,7 +180,7 @@ class QuorumKeeper final : public Loop::Job {
       next_run_ = std::min(due, channels_->send());
       channels_->return_idle_connections();
       schedule_maintenance_(*channels_);
-      loop_->wait_for(*this, channels_->polled(), next_run_);
+      loop_->schedule_when_ready(*this, channels_->polled(), next_run_);
     } catch (const std::exception&) {  // out of memory, or a socket cannot be watched
       loop_->schedule_at(*this, Time::clock::now() + milliseconds{10});
     }

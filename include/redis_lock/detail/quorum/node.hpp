@@ -109,7 +109,7 @@ class Node : Pinned {
       const std::lock_guard guard{mutex_};
       all.swap(connect_jobs_);
     }
-    for (const auto& attempt : all) loop_->end(*attempt);
+    for (const auto& attempt : all) loop_->remove_and_wait(*attempt);
   }
 
   /// Returns an unused connection, or null if there is none. Set `replaces` if the caller's last
@@ -341,7 +341,8 @@ class Node : Pinned {
                                                            loop.waker_for(*this));
         opened = connector.advance(pending_connection_);
         if (!opened)
-          return loop.wait_for(*this, pending_connection_->polled(), pending_connection_->due());
+          return loop.schedule_when_ready(*this, pending_connection_->polled(),
+                                          pending_connection_->due());
         node_.health_->round_trips.add(Time::clock::now() - started_at_);
       } catch (const Failure& failure) {
         node_.health_->record_failure(RequestKind::connect, failure);

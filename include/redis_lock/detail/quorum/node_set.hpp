@@ -195,9 +195,9 @@ class NodeSet : Pinned {
     /// Stops the three jobs, and sends the remaining releases without waiting for their replies.
     ~ProcessState() {
       const PthreadCancelGuard no_cancellation;
-      loop->end(*maintenance);
+      loop->remove_and_wait(*maintenance);
       renewer->stop();
-      loop->end(*keeper);
+      loop->remove_and_wait(*keeper);
       keeper->stop();
       // Replies to releases may still be pending. From now on, each Client reads its own.
       for (const auto& client : nodes.clients_) client->maintenance().run_soon();
