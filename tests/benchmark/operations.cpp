@@ -1,5 +1,5 @@
-/// Single operations of one thread, each against its baseline: a few of the two by turns, so that what slows
-/// the machine slows both. A sample is the ratio of the medians of one repetition.
+/// Single operations of one thread, each against its baseline: a few of the two by turns, so that
+/// what slows the machine slows both. A sample is the ratio of the medians of one repetition.
 
 #include <iostream>
 
@@ -25,8 +25,8 @@ using redis_lock::detail::Replies;
 constexpr int rounds = 50;      // in a repetition
 constexpr int operations = 10;  // of each of the two in a round
 
-/// Times each operation by itself: the median of many is what an undisturbed one takes, also where the
-/// machine has other things to do.
+/// Times each operation by itself: the median of many is what an undisturbed one takes, also where
+/// the machine has other things to do.
 template <class Operation>
 void time_operations(Operation& operation, Samples& times, void (*pause)()) {
   for (int i = 0; i < operations; ++i) {
@@ -124,11 +124,11 @@ void count_a_cycle(redis_lock::detail::Counters& counters) {
   const auto called = Clock::now();
   const auto acquired = Clock::now();
   counters.acquired(acquired - called, false);
-  counters.ended(redis_lock::Event::Kind::released, Clock::now() - acquired);
+  counters.lease_ended(redis_lock::Event::Kind::released, Clock::now() - acquired);
 }
 
-/// The library's cycle over what would be left of it without the counting, which is always on: that is timed
-/// by itself, many at once, as it is shorter than the error of the clock.
+/// The library's cycle over what would be left of it without the counting, which is always on: that
+/// is timed by itself, many at once, as it is shorter than the error of the clock.
 void weigh_counting(benchmark::State& state, const std::string& where, Lock& lock) {
   constexpr int counted = 10'000;
   redis_lock::detail::Counters counters;

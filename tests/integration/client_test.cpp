@@ -265,7 +265,7 @@ TEST_F(Idle, OneConnectionIsKeptWhileALockIsHeld) {
     return runner.pool().maintain();
   };
   use(runner, 3);
-  auto hold = runner.pool().hold();
+  auto hold = runner.pool().count_held_lock();
   for (int i = 0; i < 2; ++i) EXPECT_NE(maintain_later(), detail::never);
   EXPECT_TRUE(are_connected(1 + watcher)) << connections();
   hold.reset();

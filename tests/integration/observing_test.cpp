@@ -1,5 +1,6 @@
-// What is told of locks: Client::stats(), on_event and on_lost, where they tell more than holder_test.cpp sees of every
-// holder. That holders are renewed, and lose what is gone, is tested for each role in tests/faults/role_test.cpp.
+// What is told of locks: Client::stats(), on_event and on_lost, where they tell more than
+// holder_test.cpp sees of every holder. That holders are renewed, and lose what is gone, is tested
+// for each role in tests/faults/role_test.cpp.
 
 #include <cstdint>
 
@@ -27,7 +28,7 @@ TEST(CountedTimes, AreTheSumAndTheGreatest) {
   redis_lock::detail::Counters counters;
   for (const auto time : {10ms, 30ms, 0ms}) {
     counters.acquired(time, false);
-    counters.ended(Kind::released, 2 * time);
+    counters.lease_ended(Kind::released, 2 * time);
   }
   const auto stats = counters.snapshot();
   EXPECT_EQ(stats.total_wait, 40ms);

@@ -152,7 +152,7 @@ TEST_F(PoolRules, ARefusalOfAllWritesCountsOnlyIfANewConnectionDoesBetter) {
   for (const auto* const text : {"NOREPLICAS", "BUSY", "LOADING"}) {
     auto reserved = pool.take(0, Choice::reserved);
     ASSERT_TRUE(reserved) << text;
-    EXPECT_TRUE(pool.doubts_reserved(*reserved, refusal(text))) << text;
+    EXPECT_TRUE(pool.reserved_may_lead_to_old_master(*reserved, refusal(text))) << text;
     refuse(std::move(reserved), text);
   }
   EXPECT_FALSE(waiting->is_interrupted());

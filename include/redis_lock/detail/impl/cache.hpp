@@ -256,7 +256,7 @@ REDIS_LOCK_DEFINITION void ValueLock::throw_if_computing(const char* operation) 
   };
   if (!ComputeScope::any_of(is_same_value)) return;
   throw std::system_error(std::make_error_code(std::errc::resource_deadlock_would_occur),
-                          describe(operation, name()) + "this thread is making it");
+                          error_prefix(operation, name()) + "this thread is making it");
 }
 
 REDIS_LOCK_DEFINITION std::string ValueLock::compute(
@@ -277,7 +277,7 @@ REDIS_LOCK_DEFINITION void ValueLock::store(std::string_view value, milliseconds
 }
 
 REDIS_LOCK_DEFINITION void ValueLock::keep_reserved_until(Time time) {
-  if (const auto lease = state().held_lease()) lease->kept_until = time;
+  if (const auto lease = state().held_lease()) lease->min_hold_until = time;
 }
 
 }  // namespace detail
@@ -323,7 +323,7 @@ REDIS_LOCK_DEFINITION bool Cache::erase(const std::string& key) {
 
 REDIS_LOCK_NOT_ANALYSED REDIS_LOCK_DEFINITION void Cache::invalidate_by(
     const std::string& key, const detail::FunctionRef<void()>& change, Options options) {
-  detail::check_guard(prefix_ + key, prefix_, options);
+  detail::validate_value_lock(prefix_ + key, prefix_, options);
   detail::ValueLock mutex{client_, prefix_ + key, std::move(options)};
   Cache copy = *this;  // exit() may destroy a static Cache while this thread waits for the lock
   const auto lock_and_erase = [&] {
@@ -361,7 +361,7 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
     const CacheTerms& terms) {
   const auto refresh_before = detail::refresh_threshold(terms, fixed_ttl);
   const auto name = prefix_ + key;
-  detail::check_guard(name, prefix_, options);
+  detail::validate_value_lock(name, prefix_, options);
 
   const auto on_error = options.on_error;
   const auto asked = detail::Time::clock::now();

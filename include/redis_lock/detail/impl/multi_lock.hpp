@@ -104,7 +104,7 @@ REDIS_LOCK_DEFINITION std::size_t MultiLock::index_of(std::string_view name) con
   const auto* const found =
       std::partition_point(begin(), end(), [&](const Lock& each) { return each.name() < name; });
   if (found == end() || found->name() != name)
-    throw std::out_of_range(detail::describe("at", name) + "the MultiLock has no such name");
+    throw std::out_of_range(detail::error_prefix("at", name) + "the MultiLock has no such name");
   return static_cast<std::size_t>(found - begin());
 }
 

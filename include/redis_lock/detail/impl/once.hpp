@@ -32,7 +32,7 @@ REDIS_LOCK_DEFINITION Once::Once(Client client, const std::string& name,
     : ValueLock(std::move(client), once_prefix + name, options), name_(name), period_(period) {
   require(!name.empty(), "name must not be empty");
   require(period > period.zero(), "period must be positive");
-  check_guard(once_prefix + name, once_prefix, options);
+  validate_value_lock(once_prefix + name, once_prefix, options);
   require(
       shares_slot_with_value(),
       "name: on a cluster it must not contain '}', unless it has a hash tag, and key_prefix must "
@@ -78,7 +78,7 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(const std::stop_token& token) 
   const auto turn = token.stop_requested() ? Turn::busy : await_turn(no_expiry, &cancellation);
   if (turn != Turn::busy) return turn;
   throw std::system_error(std::make_error_code(std::errc::operation_canceled),
-                          describe("call_once", name_) + "stop was requested");
+                          error_prefix("call_once", name_) + "stop was requested");
 }
 #endif
 

@@ -154,7 +154,8 @@ class BlockingAcquisition : Pinned {
       // throw, and not look like an ordinary timeout.
       if (!reentrant_call_guard_ || !pending_waits_.has_ended()) return;
     }
-    const auto message = describe(operation_name_, dispatcher_.name());  // while the object exists
+    const auto message =
+        error_prefix(operation_name_, dispatcher_.name());  // while the object exists
     if (acquired_at_) (void)state_.release(state_.latest_lease, true);
     if (std::exchange(leave_gate_guard_.gate, nullptr)) state_.leave_gate_without_lock(true);
     if (ExitState::is_other_thread_exiting() && !is_in_callback_) {

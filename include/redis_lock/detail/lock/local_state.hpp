@@ -285,7 +285,7 @@ struct LocalState {
     // that one also ends this thread's turn.
     if (!is_passed) latest_lease->is_end_counted = was_lost;
     const bool has_ended = is_passed && !was_lost;
-    if (has_ended) dispatcher->counters().ended(Event::Kind::released, held_for);
+    if (has_ended) dispatcher->counters().lease_ended(Event::Kind::released, held_for);
     finish_handoff();  // from here, the next holder may destroy the lock object, as with std::mutex
     if (has_ended && reported)
       reported->dispatcher->notify({Event::Kind::released, {}, reported->id, held_for});

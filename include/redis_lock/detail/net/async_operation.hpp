@@ -323,7 +323,7 @@ class AsyncOperation : Pinned {
   /// pool.
   void succeed(std::optional<Time> lease_end) {
     runner_.outages().end(connection_->server());
-    if (doubts_reserved_) pool_.replace_reserved(*connection_);
+    if (reserved_may_lead_to_old_master_) pool_.replace_reserved(*connection_);
     lease_end_ = lease_end;
     state_ = State::finished;
     if (!lease_end) pool_.give_back(take_connection());
@@ -336,7 +336,8 @@ class AsyncOperation : Pinned {
     loop_.forget_sockets_of(job_);
     pending_connection_.reset();
     if (connection_) pool_.report_failure(*connection_, failure);
-    doubts_reserved_ = connection_ && pool_.doubts_reserved(*connection_, failure);
+    reserved_may_lead_to_old_master_ =
+        connection_ && pool_.reserved_may_lead_to_old_master(*connection_, failure);
     failure_ = retries_.on_failure(failure, connection_.get());
     if (failure_) {
       state_ = State::finished;
@@ -373,8 +374,8 @@ class AsyncOperation : Pinned {
   /// The connection to the ASK target during a redirect, and otherwise null.
   std::unique_ptr<Connection> ask_connection_;
   bool may_use_pool_ = true;
-  /// The result of ConnectionPool::doubts_reserved() for the latest failed attempt.
-  bool doubts_reserved_ = false;
+  /// The result of ConnectionPool::reserved_may_lead_to_old_master() for the latest failed attempt.
+  bool reserved_may_lead_to_old_master_ = false;
   /// True if the first connection of this attempt has become the reserved connection.
   bool has_reserved_first_connection_ = false;
   Time queue_deadline_ = never;

@@ -51,7 +51,7 @@ namespace redis_lock::detail {
 ///      connection that stays silent says nothing about the open ones, because a balancer at its
 ///      limit behaves like that. A timeout that a caller's deadline has brought forward, or a
 ///      refusal that concerns one key, says nothing about the reserved connection. A refusal such
-///      as NOREPLICAS counts against it only if a new connection does better: see doubts_reserved().
+///      as NOREPLICAS counts against it only if a new connection does better: see reserved_may_lead_to_old_master().
 ///   2. Probes vouch only for waits on the same server. A blocked waiter relies on the probes of the
 ///      reserved connection, and a new connection to the same address may reach another server. So
 ///      if the reserved connection is closed, the long waits on its server start again.
@@ -137,7 +137,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// moment, so the connection stays open. If the next attempt works on a new connection, the
   /// caller must call replace_reserved(). With Sentinel or a cluster, an address always leads to
   /// the same server.
-  [[nodiscard]] bool doubts_reserved(const Connection& failed, const Failure& failure) const {
+  [[nodiscard]] bool reserved_may_lead_to_old_master(const Connection& failed,
+                                                     const Failure& failure) const {
     return failed.is_reserved() && !topology_.can_fail_over() && refuses_all_keys(failure);
   }
   /// Closes the idle connections to the address of `better`, including the reserved one, and
@@ -169,7 +170,9 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   }
 
   /// Counts one more held lock, until the result is destroyed. Reserves no connection itself.
-  [[nodiscard]] Reservations::Hold hold() noexcept { return reservations_.hold(); }
+  [[nodiscard]] Reservations::Hold count_held_lock() noexcept {
+    return reservations_.count_held_lock();
+  }
   /// Makes `connection`, which the caller has taken or opened, the reserved one if the Client needs
   /// one and has none to that server. Returns whether it did. A caller that may wait must then give
   /// the connection back, and find another.
@@ -183,7 +186,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// Returns the time at which the one for `slot` should be idle again. Returns Time::min(), and
   /// arranges nothing, if that server has no reserved connection.
   [[nodiscard]] Time queue_for_reserved(Slot slot, std::function<void()> wake) {
-    return reservations_.queue(topology_.presumed_server_of(slot), std::move(wake));
+    return reservations_.queue_for_reserved(topology_.presumed_server_of(slot), std::move(wake));
   }
 
   /// Reads the pending replies that have arrived on idle connections, and closes those that are

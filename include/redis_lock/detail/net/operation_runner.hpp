@@ -52,7 +52,7 @@ class OperationRunner final : private Redirector {
       return connector_->connect(limits.slot, retries.begin_connecting(), limits.cancellation);
     };
     auto connection = take_idle();
-    bool doubts_reserved = false;
+    bool reserved_may_lead_to_old_master = false;
     try {
       for (;;) {
         bool takes_idle = false;
@@ -66,12 +66,13 @@ class OperationRunner final : private Redirector {
           prepare_connection(*connection, limits);
           auto result = work(*connection);
           outages_.end(connection->server());
-          if (doubts_reserved) pool_.replace_reserved(*connection);
+          if (reserved_may_lead_to_old_master) pool_.replace_reserved(*connection);
           pool_.give_back(std::exchange(connection, nullptr));
           return result;
         } catch (const Failure& failure) {
           if (connection) pool_.report_failure(*connection, failure);
-          doubts_reserved = connection && pool_.doubts_reserved(*connection, failure);
+          reserved_may_lead_to_old_master =
+              connection && pool_.reserved_may_lead_to_old_master(*connection, failure);
           if (const auto last = retries.on_failure(failure, connection.get())) throw Failure{*last};
           takes_idle = !connection || is_connection_limit(failure);
         }
@@ -82,7 +83,7 @@ class OperationRunner final : private Redirector {
         if (takes_idle) connection = take_idle();
       }
     } catch (...) {  // including std::bad_alloc and the unwinding of pthread_cancel()
-      if (limits.last) limits.last->swap(connection);
+      if (limits.last_connection) limits.last_connection->swap(connection);
       pool_.give_back(std::move(connection));
       throw;
     }

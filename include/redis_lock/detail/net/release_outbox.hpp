@@ -81,9 +81,11 @@ class ReleaseOutbox : Pinned {
     const auto server = [&] { return runner_.topology().presumed_server_of(limits.slot); };
     auto& outages = runner_.outages();
     std::unique_ptr<Connection> last;
-    limits.last = &last;
+    limits.last_connection = &last;
     PendingRelease release{target, never};
-    const auto run = [&](Connection& connection) { return release.run(connection, commands); };
+    const auto run = [&](Connection& connection) {
+      return release.send_for_result(connection, commands);
+    };
     const auto failovers = recent_releases_ ? recent_releases_->failover_count() : 0;
     try {
       if (outages.has_any()) outages.throw_if_down(server(), is_lost);

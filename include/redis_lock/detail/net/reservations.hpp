@@ -32,7 +32,7 @@ class Reservations : Pinned {
 
   /// Counts one more held lock, until the result is reset or destroyed. Reserves no connection
   /// itself.
-  [[nodiscard]] Hold hold() noexcept {
+  [[nodiscard]] Hold count_held_lock() noexcept {
     ++holds_and_waits_;
     return Hold{this};
   }
@@ -65,14 +65,14 @@ class Reservations : Pinned {
   /// Queues for the reserved connection to `server`, and returns the time at which it should be
   /// idle again. `wake` is called once, when any reserved connection becomes idle or is given up.
   /// If the server has no reserved connection, returns Time::min() and does not queue.
-  [[nodiscard]] Time queue(const Address& server, std::function<void()> wake) {
+  [[nodiscard]] Time queue_for_reserved(const Address& server, std::function<void()> wake) {
     const std::lock_guard guard{mutex_};
     const auto* const reserved = find(server);
     if (!reserved) return Time::min();
     queued_wakers_.push_back(std::move(wake));
     return reserved->due;
   }
-  /// Calls and removes every `wake` function that queue() has registered.
+  /// Calls and removes every `wake` function that queue_for_reserved() has registered.
   void wake_queued() noexcept {
     std::unique_lock guard{mutex_};
     const auto queued = std::exchange(queued_wakers_, {});
@@ -89,8 +89,8 @@ class Reservations : Pinned {
     connection.set_duty(Connection::Duty::waiting);
   }
   /// Ends the reservation of `connection`, or its registration as a long wait. If a reservation
-  /// ends, calls the `wake` functions that queue() has registered. Does not restart any long wait.
-  /// Call it before the socket is closed.
+  /// ends, calls the `wake` functions that queue_for_reserved() has registered. Does not restart
+  /// any long wait. Call it before the socket is closed.
   void forget(Connection& connection) noexcept {
     const auto duty = connection.duty();
     if (duty == Connection::Duty::none) return;

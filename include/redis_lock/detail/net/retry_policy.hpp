@@ -35,7 +35,7 @@ struct OperationLimits {
   Slot slot = 0;
   /// If not null, receives the connection of the last attempt when the operation fails. The server
   /// may still run the commands that were sent on that connection.
-  std::unique_ptr<Connection>* last = nullptr;
+  std::unique_ptr<Connection>* last_connection = nullptr;
   /// Monitors the operation's long BLPOP waits, or is null if they are not monitored.
   MonitoredWait* monitored_wait = nullptr;
   /// The time since which the caller has been queued after other callers that could not reach the

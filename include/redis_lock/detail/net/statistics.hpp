@@ -60,7 +60,7 @@ class Counters : Pinned {
   }
   /// Counts the end of a lease, and adds `held` to the total and the longest hold time. `how` is
   /// released, lost or abandoned, and selects the counter.
-  void ended(Event::Kind how, nanoseconds held) noexcept {
+  void lease_ended(Event::Kind how, nanoseconds held) noexcept {
     const std::lock_guard guard{mutex_};
     ++(how == Event::Kind::released ? stats_.released
        : how == Event::Kind::lost   ? stats_.lost

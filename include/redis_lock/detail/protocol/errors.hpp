@@ -241,7 +241,7 @@ inline constexpr const char* descriptor_limit_message{
 
 /// Returns the prefix of an error message, which names the operation and the lock. A name may have
 /// any bytes, so it is cut to 64 bytes, and unprintable ones become '?'.
-[[nodiscard]] inline std::string describe(std::string_view operation, std::string_view name) {
+[[nodiscard]] inline std::string error_prefix(std::string_view operation, std::string_view name) {
   constexpr std::size_t most = 64;
   std::string text{"redis_lock: "};
   text.append(operation).append(" of \"");
@@ -252,7 +252,7 @@ inline constexpr const char* descriptor_limit_message{
 /// Converts a Failure to the public Error, with a message that names the operation and the lock.
 [[nodiscard]] inline Error error_of(std::string_view operation, std::string_view name,
                                     const Failure& failure) {
-  return failure.to_error(describe(operation, name));
+  return failure.to_error(error_prefix(operation, name));
 }
 
 /// Runs `work`, and returns its result. If `work` throws a Failure, throws an Error instead, whose

@@ -33,7 +33,7 @@ struct ReleaseTarget {
   /// The lifetime of the release's signal in milliseconds. If empty, the release wakes no waiter.
   std::string signal_expire;
   /// The lock stays reserved until this time, for Options::min_hold. Time::min() means no reserve.
-  Time kept_until = Time::min();
+  Time min_hold_until = Time::min();
 };
 
 /// A release that Redis has not confirmed yet: an entry in the Client's ReleaseOutbox.
@@ -92,8 +92,8 @@ class PendingRelease : Pinned {
   [[nodiscard]] ScriptCall script_call() {
     is_repeated_ = std::exchange(may_have_run_, true);
     min_hold_left_.clear();
-    if (target_->kept_until != Time::min()) {
-      const auto left = time_until(target_->kept_until, Time::clock::now());
+    if (target_->min_hold_until != Time::min()) {
+      const auto left = time_until(target_->min_hold_until, Time::clock::now());
       if (left > left.zero()) min_hold_left_ = std::to_string(left.count());
     }
     if (target_->signal_expire.empty())
@@ -109,7 +109,7 @@ class PendingRelease : Pinned {
   /// migration has split the keys between two servers, the release and the wake-up are separate
   /// commands. `how` says whether each script is sent as a digest or as text.
   void add_to(Commands& commands, SendScript how = SendScript::by_digest) {
-    const auto& [keys, id, signal_expire, kept_until] = *target_;
+    const auto& [keys, id, signal_expire, min_hold_until] = *target_;
     const auto add = [&](const ScriptCall& script) { add_call(commands, script, how); };
     if (form_ == Form::atomic_script) return add(script_call());
     if (form_ == Form::wake) return add(probe_call(*keys, ProbeMode::wake_first, signal_expire));
@@ -174,7 +174,7 @@ class PendingRelease : Pinned {
   /// call this function again, with another connection. If an earlier call may have released the
   /// lock, the result is `ok` whatever Redis replies.
   template <class Link>
-  [[nodiscard]] ScriptResult run(Link& link, Commands& commands) {
+  [[nodiscard]] ScriptResult send_for_result(Link& link, Commands& commands) {
     const bool in_doubt = std::exchange(has_unanswered_run_, true);
     try {
       const auto result = script_result_of(send(link, commands), "the release script");
@@ -257,7 +257,7 @@ class PendingRelease : Pinned {
   /// The remaining min_hold in milliseconds, as of the latest script_call(). Empty if there is
   /// none.
   std::string min_hold_left_;
-  /// True once a call of run() has ended without a reply.
+  /// True once a call of send_for_result() has ended without a reply.
   bool has_unanswered_run_ = false;
   /// True once a resent release has found that the id holds nothing.
   bool found_id_absent_ = false;

@@ -237,7 +237,8 @@ inline void validate_namespace(std::string_view name) {
 /// Throws std::invalid_argument if min_hold is set, or if `value` could be a key of the lock of a
 /// related value. That is so if `value` begins with one of the lock's key prefixes, followed by
 /// `prefix`.
-inline void check_guard(const std::string& value, std::string_view prefix, const Options& options) {
+inline void validate_value_lock(const std::string& value, std::string_view prefix,
+                                const Options& options) {
   const auto is_key_with = [&](const std::string& before) {
     // On a cluster, a brace may come between the lock's prefix and this one.
     const std::string rest{prefix};

@@ -38,11 +38,12 @@ struct QuorumLease : Lease {
   /// Creates the PendingRelease for `request`. All nodes usually have the same id, so their
   /// releases share one description of the key.
   [[nodiscard]] ReleasePtr make_pending_release(const NodeRequest& request) {
-    const auto until = quorum.phase() == QuorumState::Phase::released ? kept_until : Time::min();
+    const auto until =
+        quorum.phase() == QuorumState::Phase::released ? min_hold_until : Time::min();
     const auto signal =
         request.wakes_next_waiter ? std::string_view{signal_expire} : std::string_view{};
     if (!cached_release_target || cached_release_target->id != request.id ||
-        cached_release_target->kept_until != until || !request.wakes_next_waiter)
+        cached_release_target->min_hold_until != until || !request.wakes_next_waiter)
       cached_release_target = std::make_shared<const ReleaseTarget>(
           ReleaseTarget{keys, request.id, std::string{signal}, until});
     return std::make_unique<PendingRelease>(cached_release_target,
