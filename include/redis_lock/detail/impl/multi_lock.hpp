@@ -15,7 +15,6 @@
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
-#include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/impl/lock_in_order.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
@@ -53,9 +52,15 @@ REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
 }
 
 REDIS_LOCK_DEFINITION void MultiLock::destroy_first_locks(std::size_t count) noexcept {
-  while (count > 0) locks_[--count].~Lock();
-  // Other threads may still use a static MultiLock while exit() destroys it, as with a Lock.
-  if (detail::ExitState::is_exiting_thread()) return detail::keep_reachable(locks_);
+  // Other threads may still use a static MultiLock while exit() destroys it, as with a Lock. Only
+  // the copy of the library that has made the Client is sure to know of that exit().
+  bool is_in_use = false;
+  while (count > 0) {
+    auto& state = locks_[--count].state();
+    is_in_use = is_in_use || !state.entry_points().can_be_destroyed(state, false);
+    locks_[count].~Lock();
+  }
+  if (is_in_use) return detail::keep_reachable(locks_);
   std::allocator<Lock>{}.deallocate(locks_, size_);
 }
 
