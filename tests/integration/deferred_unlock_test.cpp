@@ -219,5 +219,24 @@ TEST_F(DeferredUnlock, IsReportedAsReleasedIfTheLockIsDestroyedBeforeTheReply) {
   EXPECT_THAT(events.values(), ElementsAre(Event::Kind::acquired, Event::Kind::released));
 }
 
+TEST_F(DeferredUnlock, IsReportedOnceIfThatReportDestroysTheLock) {
+  SyncLog<Event::Kind> events;
+  std::atomic<bool> has_unlocked{false}, is_destroyed{false};
+  std::unique_ptr<Lock> lock;
+  const auto destroy = [&](const Event& event) {
+    events.add(event.kind);
+    if (event.kind != Event::Kind::released) return;
+    EXPECT_TRUE(eventually([&] { return has_unlocked.load(); }));
+    lock.reset();
+    is_destroyed = true;
+  };
+  lock = std::make_unique<Lock>(client, name, with(&Options::on_event, destroy, deferred()));
+  lock->lock();
+  lock->unlock();
+  has_unlocked = true;
+  ASSERT_TRUE(eventually([&] { return is_destroyed.load(); }));
+  EXPECT_THAT(events.values(), ElementsAre(Event::Kind::acquired, Event::Kind::released));
+}
+
 }  // namespace
 }  // namespace redis_lock_test

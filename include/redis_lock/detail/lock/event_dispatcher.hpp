@@ -406,7 +406,10 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     auto event = report.event;
     event.name = name_;
     event.duration = std::max(event.duration, event.duration.zero());  // a coarse clock may lag
-    if (event.kind == Event::Kind::acquired) open_acquisition_hash_ = acquisition_hash(event);
+    // Record an end before its callback runs. If the callback destroys the lock object, close()
+    // would otherwise report the end of the same acquisition again.
+    if (!is_about_renewal(event))
+      open_acquisition_hash_ = event.kind == Event::Kind::acquired ? acquisition_hash(event) : 0;
     event.id = display_id(event.id);
     delivering_thread_ = this_thread_.number();
     guard.unlock();
@@ -415,13 +418,12 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     if (const auto functions = copy_under_mutex(user_callbacks_))
       invoke_callback(functions->on_event, event);
     if (event.kind == Event::Kind::lost) {
-      // Read the callbacks again: has_on_event may have destroyed the lock object.
+      // Read the callbacks again: on_event may have destroyed the lock object.
       if (const auto functions = copy_under_mutex(user_callbacks_))
         invoke_callback(functions->on_lost, make_error_code(errc::lease_lost));
     }
     if (report.error) notify_error(*report.error);
     guard.lock();
-    if (event.kind != Event::Kind::acquired && !is_about_renewal(event)) open_acquisition_hash_ = 0;
     delivering_thread_ = 0;
     delivery_ended_.notify_all();
   }
@@ -460,8 +462,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   Phase phase_ = Phase::open;
   /// The number of the thread that is delivering an event, or 0 if none is.
   std::uint64_t delivering_thread_ = 0;
-  /// The open acquisition, as acquisition_hash() identifies it: its `acquired` event has been
-  /// delivered, but its end has not. It is 0 if there is none.
+  /// The open acquisition, as acquisition_hash() identifies it: the delivery of its `acquired`
+  /// event has begun, but the delivery of its end has not. It is 0 if there is none.
   std::size_t open_acquisition_hash_ = 0;
   /// True if a task that delivers the queue has been posted, and has not started yet.
   bool is_delivery_posted_ = false;
