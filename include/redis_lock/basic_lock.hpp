@@ -254,6 +254,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   [[nodiscard]] bool acquire_with_request(const detail::LockRequest& request);
   void throw_if_held_by_caller(const char* operation) const;
   [[nodiscard]] const Options& validated_options() const noexcept;
+  [[nodiscard]] const std::string& key_namespace() const noexcept;
   /// Starts the wait of an async_lock(). Defined in detail/impl/async.hpp.
   [[nodiscard]] std::weak_ptr<detail::PendingAcquisition> begin_to_wait(
       detail::Time deadline, std::shared_ptr<detail::WaitReceiver> receiver);

@@ -68,6 +68,26 @@ TEST_F(SeveralLocks, OfOneNameAreOrderedByClassAndKeyPrefix) {
   expect_locked_in_order(first, second, rival);
 }
 
+TEST_F(SeveralLocks, OfOneNameAreOrderedByNamespace) {
+  const Client staging{"redis://127.0.0.1:1?namespace=staging"};  // never connects
+  FakeLock first{client, a}, second{staging, a}, rival{staging, a};
+  expect_locked_in_order(first, second, rival);
+}
+
+TEST_F(SeveralLocks, WaitForAPermitOfTheSameNameInAnotherNamespace) {
+  const RedisServer server{any_transport, {"--requirepass", "secret"}, "secret"};  // for all keys
+  const Client plain{server.uri("command_timeout=5s")};
+  const Client staging{server.uri("command_timeout=5s&namespace=staging")};
+  Semaphore first{plain, a, 1}, second{staging, a, 1}, rival{staging, a, 1};
+  rival.lock();
+  auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{first, second}; });
+  Redis redis_of_server{server.without_tls()};
+  EXPECT_TRUE(eventually([&] { return redis_of_server.info("blocked_clients") == 1; }));
+  EXPECT_TRUE(first.owns_lock());
+  rival.unlock();
+  both.get();
+}
+
 TEST_F(SeveralLocks, MayBeAdoptedOrMixedWithOtherMutexes) {
   Lock first{client, a}, second{client, b};
   std::mutex mutex;

@@ -49,7 +49,7 @@ inline constexpr milliseconds first_wait_limit{10'000};
 /// must agree on it.
 enum class ClassRank { none, lock, fake_lock, quorum_lock, shared_lock, read_lock, semaphore };
 
-/// A reference to a lock object of any class, with its sort keys: name, class and key prefix.
+/// A reference to a lock object of any class, with the keys of sort_into_lock_order().
 class OrderedLock {
  public:
   /// Refers to `lock`, which must outlive this object. Does not acquire it. `class_rank` orders
@@ -58,6 +58,7 @@ class OrderedLock {
   explicit OrderedLock(BasicLock<Backend>& lock, ClassRank class_rank = ClassRank::none) noexcept
       : lock_(&lock),
         name_(&lock.name()),
+        key_namespace_(&lock.key_namespace()),
         options_(&lock.validated_options()),
         class_rank_(class_rank),
         acquire_(&acquire_as<Backend>),
@@ -65,11 +66,9 @@ class OrderedLock {
         throw_if_lost_(&throw_if_lost_as<Backend>),
         throw_if_held_by_caller_(&throw_if_held_by_caller_as<Backend>) {}
 
-  /// Returns the name of the lock, which is the first sort key.
   [[nodiscard]] const std::string& name() const noexcept { return *name_; }
-  /// Returns the validated options of the lock. Their `key_prefix` is the third sort key.
+  [[nodiscard]] const std::string& key_namespace() const noexcept { return *key_namespace_; }
   [[nodiscard]] const Options& options() const noexcept { return *options_; }
-  /// Returns the rank of the lock's class, which is the second sort key.
   [[nodiscard]] ClassRank class_rank() const noexcept { return class_rank_; }
   /// Returns whether `other` refers to the same lock object. Two objects with the same name are not
   /// the same object.
@@ -79,7 +78,7 @@ class OrderedLock {
   /// Returns whether both objects ask for a permit of the same semaphore.
   [[nodiscard]] bool is_same_semaphore(const OrderedLock& other) const noexcept {
     return class_rank_ == ClassRank::semaphore && other.class_rank_ == ClassRank::semaphore &&
-           name() == other.name();
+           name() == other.name() && key_namespace() == other.key_namespace();
   }
 
   /// Blocks until the lock is acquired, and returns true. Returns false at the deadline of
@@ -117,6 +116,7 @@ class OrderedLock {
 
   void* lock_;
   const std::string* name_;
+  const std::string* key_namespace_;
   const Options* options_;
   ClassRank class_rank_;
   bool (*acquire_)(void*, const LockRequest&);
@@ -126,7 +126,8 @@ class OrderedLock {
 };
 
 /// Sorts `count` locks into the lock order, which is the same in all processes: by name, then by
-/// class, then by key prefix. Locks that are equal in all three keep their order.
+/// class, then by namespace, then by key prefix. The server is not compared. Locks that are equal
+/// in all four keep their order.
 void sort_into_lock_order(OrderedLock* locks, std::size_t count) noexcept;
 
 /// Acquires `count` locks, which are at least one and are sorted into the lock order. Returns true
