@@ -69,6 +69,7 @@ TEST_F(ServerOfCommand, QuotesNoLineOfItsFileInAnError) {
            {server.uri() + "\rREDIS_URL=\r", "more than once"},
            {"REDIS_URL=" + server.uri() + "\n#" + std::string(70'000, '-') + "\nREDIS_URL=s3cret\n",
             "more than once"},
+           {"REDIS_URL=redis://127.0.0.1:1?namespace=$s3cret\n", "variables are not expanded"},
            {"REDIS_URL=s3cret\n", "the scheme is missing"},
            {"https://s3cret/s3cret\n", "the scheme must be"},
            {"REDIS_URL=redis://s3cret/s3cret\n", "database must be a number"}}) {

@@ -162,7 +162,11 @@ redis_lock::Endpoint read_uri_file(const std::string& path) {
   const auto uri = read_uri_text(path);
   if (uri.empty()) refuse_uri_file(path, "REDIS_URL is empty");
   try {
-    return redis_lock::Endpoint::parse(uri);
+    auto endpoint = redis_lock::Endpoint::parse(uri);
+    // A shell that reads the same file would expand `$STAGE`, and so lock in another namespace.
+    if (endpoint.key_namespace.find('$') != std::string::npos)
+      refuse_uri_file(path, "the namespace contains '$', but variables are not expanded");
+    return endpoint;
   } catch (const redis_lock::detail::MalformedUri& malformed) {
     refuse_uri_file(path, "malformed URI: " + malformed.reason());
   }
