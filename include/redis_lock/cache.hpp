@@ -41,8 +41,8 @@ struct CacheTerms {
   /// What to do when Redis is unreachable: after an operation has tried for Endpoint::retry_for, or
   /// for max_wait if that is less. Default: fail.
   WhenAway when_away = WhenAway::fail;
-  /// The age at which a value is refreshed, like with refresh_before. Redis knows only the time
-  /// that a value has left, so all callers must pass the same `ttl`, which must be finite. If
+  /// The age at which a value is refreshed. refresh_before describes how a refresh works. Redis
+  /// knows only the time that a value has left, so all callers must pass the same finite `ttl`. If
   /// lifetimes vary, use refresh_before instead. The default, no_expiry, disables this rule.
   std::chrono::milliseconds refresh_after = no_expiry;
   /// The remaining lifetime at which a value is refreshed: one caller computes it again, while the

@@ -288,7 +288,8 @@ ExitResult run(const Target& target, const RunOptions& run) {
   }
   const auto error = unlock(lockable, run, has_run);
   if (end.status == Status::command_not_terminated) return end;
-  // If the lease has run out while the marker was retried, the command had ended in time.
+  // The lease may expire while the marker is retried. The command has ended by then, so report the
+  // failure of the marker, and not a lost lock.
   const bool has_marker_failed = not_marked && not_marked->code() != errc::lease_lost;
   if (!has_marker_failed && (lost || was_terminated_for_loss || error == errc::lease_lost)) {
     if (!was_terminated_for_loss)

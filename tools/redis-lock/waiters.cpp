@@ -216,7 +216,7 @@ void wake_waiters(detail::Connection& connection, const Target& target, std::siz
 
   WaiterCounter watch{target};
   bool by_address = false;
-  // The result of the previous poll, if it is usable.
+  // The counts of the previous poll. Outside a namespace, empty if that poll missed a client.
   std::optional<WaiterCounts> before;
   for (const auto end = detail::Clock::now() + longest_watch; detail::Clock::now() < end;) {
     const auto check_at = std::min(end, detail::Clock::now() + check_interval);

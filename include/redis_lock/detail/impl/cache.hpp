@@ -110,7 +110,7 @@ class ComputeScope : Pinned {
   });
 }
 
-/// How long no process refreshes a value after a refresh that has left it due for another one.
+/// The pause before the next refresh, after a refresh has failed or its new value is already due.
 inline constexpr milliseconds min_refresh_interval{1000};
 
 /// Returns the remaining lifetime at which `terms` ask for a refresh, or 0 if they ask for none.

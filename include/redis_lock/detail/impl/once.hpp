@@ -56,7 +56,7 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
 
 REDIS_LOCK_DEFINITION void Once::store_marker(const std::function<bool()>& should_give_up) {
   // Giving up after retry_for would make the job run twice, although no other caller can begin it
-  // yet. A lease without expiry counts as a default one here, so that the call still ends.
+  // yet. If the lease has no expiry, the retries end after the length of the default lease.
   const auto give_up_at =
       state().options().expire == no_expiry ? after(Time::clock::now(), Options{}.expire) : never;
   for (Backoff pauses;;) {

@@ -42,7 +42,7 @@ class SingleServer;
 /// them. A static table would not either: the dynamic linker may merge the tables of two plug-ins.
 template <class State>
 struct EntryPoints {
-  /// A pointer to the member itself, so that the path of lock() has no further frame.
+  /// A pointer to member, because a wrapper function would add a call to every lock().
   bool (State::*acquire)(const char* operation, const Deadline& deadline,
                          const Deadline& retry_deadline, Cancellation*, AwaitedValue*);
   void (*release)(State&);

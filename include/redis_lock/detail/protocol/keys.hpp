@@ -41,7 +41,7 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
   return endpoint.key_namespace + ':' + key;
 }
 
-/// Returns `keys` with each used key in the endpoint's namespace.
+/// Returns `keys` with the endpoint's namespace before each key. Empty keys stay empty.
 [[nodiscard]] inline Keys in_namespace(const Endpoint& endpoint, Keys keys) {
   for (auto* key : {&keys.lock, &keys.signal, &keys.fence, &keys.peer_key, &keys.drained}) {
     if (!key->empty()) *key = in_namespace(endpoint, std::move(*key));

@@ -293,7 +293,8 @@ class UriParser {
     } else if (name == "max_idle") {
       endpoint_.max_idle = static_cast<std::size_t>(parse_number<int>(value, name));
     } else if (name == "namespace") {
-      // An unset variable in a template would otherwise join the Clients that have no namespace.
+      // `namespace=$STAGE` is empty if the variable is unset. The program would then silently share
+      // the locks of the Clients that have no namespace.
       if (value.empty()) fail("namespace must not be empty: for none, leave the parameter out");
       endpoint_.key_namespace = percent_decode(value, name);
     } else if (name == "db") {

@@ -120,7 +120,7 @@ inline void validate_namespace(std::string_view name) {
   require(
       name.find_first_of("{}") == name.npos,
       "key_namespace must not contain braces, which would change the cluster slots of its keys");
-  // A line end that was copied along would silently make another namespace, with other holders.
+  // With a stray newline, two namespaces would look the same, but would not exclude each other.
   for (std::size_t i = 0; i < name.size(); ++i) {
     require(invisible_prefix_size(name.substr(i)) == 0,
             "key_namespace must not contain control characters or other invisible characters");
