@@ -183,12 +183,12 @@ TEST_F(ClosingLock, IsAcquiredAgainIfItsGrantWasNotTakenForALease) {
   EXPECT_TRUE(eventually([this] { return !redis.exists(key); }));
   EXPECT_GE(watch.elapsed(), 1s);
   EXPECT_FALSE(lock->owns_lock());
-  EXPECT_FALSE(wait->take()) << "it waits again";
+  EXPECT_FALSE(wait->take_outcome()) << "it waits again";
   ASSERT_TRUE(eventually([&] { return receiver->calls == 2; }));
-  const auto outcome = wait->take();
+  const auto outcome = wait->take_outcome();
   ASSERT_TRUE(outcome);
   EXPECT_TRUE(outcome->is_acquired);
-  EXPECT_FALSE(wait->take()) << "an outcome is taken once";
+  EXPECT_FALSE(wait->take_outcome()) << "an outcome is taken once";
   EXPECT_TRUE(eventually([this] { return client.stats().released == 1; }));
   lock->unlock();
 }
@@ -201,7 +201,7 @@ TEST_F(ClosingLock, GivesNoGuardForAnExpiredLease) {
   ASSERT_TRUE(eventually([&] { return receiver->calls == 1; }));
   redis.command("SET", key, "another", "PX", 60000);
   ASSERT_TRUE(eventually([&] { return !lock->owns_lock(); }));
-  EXPECT_FALSE(wait->take());
+  EXPECT_FALSE(wait->take_outcome());
   EXPECT_TRUE(servers.are_waiting(1));
   redis.command("DEL", key);
   wait->cancel();
