@@ -353,7 +353,7 @@ TEST_F(Refusal, OfTheWaitLeavesAGrantInDoubt) {
   EXPECT_FALSE(failure.is_transient());
   EXPECT_THAT(failure.what(), StartsWith("WRONGTYPE"));
   ASSERT_EQ(redis.holder(), "mine");
-  EXPECT_TRUE(one.in_doubt()) << "nobody would release it";
+  EXPECT_TRUE(one.id_may_hold_lock()) << "nobody would release it";
 }
 
 TEST_F(Refusal, QuotesTheServerAndKeepsWhetherItIsTransient) {
@@ -397,7 +397,7 @@ TEST_F(Refusal, ByAnUnexpectedReplyIsAProtocolError) {
     EXPECT_EQ(failure.code(), errc::protocol_error);
     EXPECT_FALSE(failure.is_transient());
     EXPECT_EQ(failure.what(), "unexpected reply to " + row.culprit);
-    EXPECT_EQ(one.in_doubt(), row.leaves_doubt) << row.culprit;
+    EXPECT_EQ(one.id_may_hold_lock(), row.leaves_doubt) << row.culprit;
   }
 }
 

@@ -86,7 +86,7 @@ TEST_F(WholeSeconds, AreUsedOnceTheServerRefusedAFraction) {
   redis.hold("somebody", 1h);
   EXPECT_FALSE(acquire(30s, start + 5s));
   EXPECT_THAT(redis.slices(), ElementsAre("3.000", "3", "2"));
-  EXPECT_TRUE(redis.capabilities().whole_seconds);
+  EXPECT_TRUE(redis.capabilities().blpop_needs_whole_seconds);
   EXPECT_EQ(now(), 5000);
   ASSERT_EQ(redis.exchanges.size(), 4U);
   EXPECT_EQ(redis.exchanges[2].wait, 5000ms) << "the server may be two seconds late";
@@ -125,7 +125,7 @@ TEST_F(WholeSeconds, OverrunADeadlineNoLongerThanTheServer) {
 
 TEST_F(WholeSeconds, ThatAreRefusedTooAreAFault) {
   redis.hold("somebody", 30s);
-  redis.capabilities().whole_seconds = true;
+  redis.capabilities().blpop_needs_whole_seconds = true;
   redis.instead = [](const Exchange& exchange) -> std::optional<Replies> {
     if (!exchange.waits()) return {};
     return Replies{error("ERR timeout is not an integer or out of range"), nil(), integer(9)};

@@ -9,12 +9,12 @@ using Doubt = OneWaiter;
 TEST_F(Doubt, ComesWithALostConnectionOnly) {
   redis.hold("somebody", 30s);
   auto one = acquisition(30s, start + 100ms);
-  EXPECT_FALSE(one.in_doubt());
+  EXPECT_FALSE(one.id_may_hold_lock());
   EXPECT_FALSE(one.run(redis));
-  EXPECT_FALSE(one.in_doubt());
+  EXPECT_FALSE(one.id_may_hold_lock());
   redis.lose_next_command = true;
   EXPECT_TRUE(failure_of(one).is_transient());
-  EXPECT_TRUE(one.in_doubt());
+  EXPECT_TRUE(one.id_may_hold_lock());
 }
 
 TEST_F(Doubt, EndsWithAFreshIdWhetherTheAttemptHasRunOrNot) {
@@ -52,7 +52,7 @@ TEST_F(Doubt, IsThereWhenTheConfirmationIsLost) {
   };
   auto one = acquisition(900ms);
   failure_of(one);
-  EXPECT_TRUE(one.in_doubt());
+  EXPECT_TRUE(one.id_may_hold_lock());
   ASSERT_EQ(redis.holder(), "mine");
   redis.meanwhile = nullptr;
   EXPECT_EQ(ms(one.run(redis)), 700 + 900);
@@ -66,7 +66,7 @@ TEST_F(Doubt, OfReleasingAGrantEndsWithAFreshId) {
   };
   auto one = acquisition(900ms);
   failure_of(one);
-  EXPECT_TRUE(one.in_doubt());
+  EXPECT_TRUE(one.id_may_hold_lock());
   redis.meanwhile = nullptr;
   EXPECT_TRUE(one.run(redis));
   EXPECT_EQ(redis.holder(), "fresh-1");

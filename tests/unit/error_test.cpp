@@ -147,8 +147,9 @@ TEST(Failures, AreDecidedByTheWordsOfTheServer) {
 TEST(Failures, OfEveryEntryOfTheTableAreTested) {
   std::set<std::string_view> entries;
   for (const auto& known : known_errors) {
-    EXPECT_TRUE(entries.insert(known.words).second) << known.words << " is there twice";
-    const std::string words{known.words};
+    EXPECT_TRUE(entries.insert(known.leading_words).second)
+        << known.leading_words << " is there twice";
+    const std::string words{known.leading_words};
     EXPECT_THAT(all_messages, Contains(Pair(known.error_class, Contains(StartsWith(words)))));
   }
 }

@@ -22,7 +22,7 @@ class RecordingMonitor final : public MonitoredWait {
     return is_active = has_thread;
   }
   void end() noexcept override { is_active = false; }
-  [[nodiscard]] Time trusted_until(Time) const noexcept override { return never; }
+  [[nodiscard]] Time may_stay_blocked_until(Time) const noexcept override { return never; }
 
   std::vector<std::pair<std::string, milliseconds>> begun;
   bool has_thread = true, is_active = false;
@@ -47,20 +47,21 @@ class MonitoredWaits : public Steps {
     return call_of(extend_script, {"lock:n", "mine", expire});
   }
 
-  static constexpr Contention hot{false, Contention::short_waits_when_hot};
+  static constexpr Contention hot{false, Contention::short_waits_to_become_hot};
   const Command pttl{"PTTL", "lock:n"};
   const Reply woken = array({string("lock-signal:n"), string("1")});
   RecordingMonitor monitor;
 };
 
 TEST_F(MonitoredWaits, BlockUntilTheDeadline) {
-  EXPECT_EQ(wait(30s).time, 24h);
+  EXPECT_EQ(wait(30s).pause_or_block_time, 24h);
   EXPECT_THAT(monitor.begun, ElementsAre(Pair("mine", 2s)));
   EXPECT_THAT(sent(),
               ElementsAre(Command{"BLPOP", "lock-signal:n", "86400.000"}, set("4500"), pttl));
-  EXPECT_EQ(wait(30s, start + 7s).time, 7s);
+  EXPECT_EQ(wait(30s, start + 7s).pause_or_block_time, 7s);
   monitor.has_thread = false;
-  EXPECT_EQ(wait(30s).time, 2005ms) << "an unmonitored wait ends with the holder's lease";
+  EXPECT_EQ(wait(30s).pause_or_block_time, 2005ms)
+      << "an unmonitored wait ends with the holder's lease";
   EXPECT_EQ(sent()[1], set("30000"));
 }
 
@@ -98,7 +99,7 @@ TEST_F(MonitoredWaits, RetryHoweverOftenTheClaimExpires) {
     grant(now);
     answer({integer(1)}, now + 40s);
     EXPECT_THAT(sent(), ElementsAre(set("30000"), pttl));
-    EXPECT_EQ(answer({nil(), integer(2000)}, now + 40s).time, 24h);
+    EXPECT_EQ(answer({nil(), integer(2000)}, now + 40s).pause_or_block_time, 24h);
   }
 }
 
@@ -106,11 +107,11 @@ TEST_F(MonitoredWaits, GiveUpIfTheClaimExpiresAfterTheDeadline) {
   wait(30s, start + 20s);
   grant(19s);
   EXPECT_EQ(answer({integer(3)}, 25s).action, Action::done);
-  EXPECT_FALSE(acquisition().in_doubt());
+  EXPECT_FALSE(acquisition().id_may_hold_lock());
 }
 
 TEST_F(MonitoredWaits, AskForTheFullLeaseOfAHotLock) {
-  EXPECT_EQ(wait(30s, never, hot).time, 1s);
+  EXPECT_EQ(wait(30s, never, hot).pause_or_block_time, 1s);
   EXPECT_EQ(sent()[1], set("30000"));
   const auto step = grant(100ms);
   EXPECT_EQ(step.action, Action::acquired);
@@ -126,14 +127,14 @@ TEST_F(MonitoredWaits, ExtendAShortLeaseThatTheWaitHasUsedUp) {
 
 TEST_F(MonitoredWaits, AskForAClaimOnceTheLockHasCooled) {
   wait(30s, never, hot);
-  EXPECT_EQ(answer({nil(), nil(), integer(2000)}, 1s).time, 24h);
+  EXPECT_EQ(answer({nil(), nil(), integer(2000)}, 1s).pause_or_block_time, 24h);
   EXPECT_EQ(sent()[1], set("4500"));
   EXPECT_FALSE(acquisition().contention().is_hot());
 }
 
 TEST_F(MonitoredWaits, MakeALockHotByTwoShortWaitsInARow) {
   const auto after_wait = [&](Contention before, milliseconds time) {
-    wait(30s, never, {false, before.short_waits});
+    wait(30s, never, {false, before.consecutive_short_waits});
     grant(time);
     return acquisition().contention();
   };
@@ -158,7 +159,7 @@ TEST_F(MonitoredWaits, YieldIfThePreviousCallerFoundTheLockHeld) {
   make(30s, Time::min()).set_monitor(monitor, {true, 0});
   begin();
   EXPECT_THAT(sent(), ElementsAre(pttl));
-  EXPECT_FALSE(acquisition().in_doubt());
+  EXPECT_FALSE(acquisition().id_may_hold_lock());
   answer({integer(-2)});
   EXPECT_THAT(sent(), ElementsAre(Command{"BLPOP", "lock-signal:n", "0.0011"}, set("30000"), pttl));
   EXPECT_EQ(answer({nil(), status("OK"), integer(30'000)}, 1ms).action, Action::acquired);
@@ -166,7 +167,7 @@ TEST_F(MonitoredWaits, YieldIfThePreviousCallerFoundTheLockHeld) {
 
   make(30s).set_monitor(monitor, {true, 0});
   begin();
-  EXPECT_EQ(answer({integer(2000)}).time, 24h);
+  EXPECT_EQ(answer({integer(2000)}).pause_or_block_time, 24h);
   EXPECT_TRUE(acquisition().contention().was_held);
 }
 
@@ -174,7 +175,7 @@ TEST_F(MonitoredWaits, QueueAfterTheirOwnRelease) {
   const auto release = release_call(keys, "earlier", "1000");
   for (const bool has_run : {false, true}) {
     std::atomic<bool> has_ended{false};
-    make(30s, Time::min()).set_previous_release(release, has_ended);
+    make(30s, Time::min()).order_after_unconfirmed_release(release, has_ended);
     begin();
     EXPECT_THAT(sent(), ElementsAre(Command{"BLPOP", "lock-signal:n", "0.0011"}, set("30000"),
                                     Command{"PTTL", "lock:n"}));
@@ -195,7 +196,7 @@ TEST_F(MonitoredWaits, RememberThatAnEarlierResendMayHaveFreedTheLock) {
   // The earlier resend is either that of another acquisition, or one whose reply is lost.
   for (const bool is_reply_lost : {false, true}) {
     std::atomic<bool> has_ended{!is_reply_lost};
-    make(30s, Time::min()).set_previous_release(release, has_ended);
+    make(30s, Time::min()).order_after_unconfirmed_release(release, has_ended);
     begin();
     answer({nil(), nil(), integer(9000)});
     if (is_reply_lost) {
@@ -221,7 +222,7 @@ TEST(ContentionOfLocks, IsNotSharedByLocksWithOneEntry) {
   EXPECT_TRUE(table.find(one).was_held && table.find(one).is_hot()) << "an idle lock evicts none";
   table.store(other, {true, 1});
   EXPECT_FALSE(table.find(one).is_hot());
-  EXPECT_EQ(table.find(other).short_waits, 1U);
+  EXPECT_EQ(table.find(other).consecutive_short_waits, 1U);
 }
 
 class Probes : public ::testing::Test {
@@ -230,9 +231,9 @@ class Probes : public ::testing::Test {
 
   /// Starts the probe that is due next, and gives it this result. Returns its mode.
   ProbeMode probe(State state, milliseconds left = 0ms, std::string_view holder = {}) {
-    now = std::max(now, schedule.due());
+    now = std::max(now, schedule.next_probe_at());
     const auto mode = schedule.start_probe(now, requeued_at);
-    schedule.on_result({state, left, holder, false, &ids}, now, now, random);
+    schedule.on_probe_result({state, left, holder, false, &ids}, now, now, random);
     return mode;
   }
   /// A lease expires, the first waiter is woken, and the next probes find its claim unextended.
@@ -247,47 +248,47 @@ class Probes : public ::testing::Test {
   Time requeued_at = Time::min();
   std::uint64_t random = 0;
   Replies ids;  // the holders that each probe lists
-  ProbeSchedule schedule{now};
+  LockProbeSchedule schedule{now};
 };
 
 TEST_F(Probes, WakeOneWaiterAfterHolderCrash) {
   EXPECT_EQ(probe(State::held, 900ms, "crashed"), ProbeMode::inspect);
-  EXPECT_EQ(schedule.due(), now + 901ms);
+  EXPECT_EQ(schedule.next_probe_at(), now + 901ms);
   EXPECT_EQ(probe(State::free), ProbeMode::inspect);
-  EXPECT_EQ(schedule.due(), now + 1ms) << "a hand-off may be in progress";
+  EXPECT_EQ(schedule.next_probe_at(), now + 1ms) << "a hand-off may be in progress";
   EXPECT_EQ(probe(State::signalled), ProbeMode::wake_first);
   EXPECT_EQ(probe(State::held, 29'700ms, "next"), ProbeMode::inspect);
-  EXPECT_EQ(schedule.due(), now + 3s);
+  EXPECT_EQ(schedule.next_probe_at(), now + 3s);
 }
 
 TEST_F(Probes, KeepWakingWhilePermitsAreFreeAndWaitersTakeAllSignals) {
   probe(State::free);
   EXPECT_EQ(probe(State::partly_signalled), ProbeMode::wake_first);
-  EXPECT_EQ(schedule.due(), now);
+  EXPECT_EQ(schedule.next_probe_at(), now);
   EXPECT_EQ(schedule.start_probe(now, requeued_at), ProbeMode::wake_first);
-  schedule.on_result({State::partly_signalled, 0ms, {}, true}, now, now, random);
-  EXPECT_EQ(schedule.due(), now + ProbeSchedule::follow_up_delay)
+  schedule.on_probe_result({State::partly_signalled, 0ms, {}, true}, now, now, random);
+  EXPECT_EQ(schedule.next_probe_at(), now + LockProbeSchedule::reprobe_delay)
       << "a signal is left, so no waiter is";
 }
 
 TEST_F(Probes, OfDifferentClientsWakeAtDifferentTimes) {
   random = 512;
   probe(State::free);
-  EXPECT_EQ(schedule.due(), now + 11ms);
+  EXPECT_EQ(schedule.next_probe_at(), now + 11ms);
 }
 
 TEST_F(Probes, DoNotPurgeBeforeTheFirstLeaseExpires) {
   probe(State::held, 4200ms, "paused");
   probe(State::held, 1200ms, "paused");
-  EXPECT_EQ(schedule.due(), now + 1201ms);
+  EXPECT_EQ(schedule.next_probe_at(), now + 1201ms);
 }
 
 TEST_F(Probes, PurgeOnceBeforeTheSecondLeaseExpires) {
   find_claim_after_expiry();
-  EXPECT_EQ(schedule.due(), now + 700ms);
+  EXPECT_EQ(schedule.next_probe_at(), now + 700ms);
   EXPECT_EQ(probe(State::held, 500ms, "paused"), ProbeMode::purge);
-  EXPECT_EQ(schedule.purge_target(), "paused");
-  EXPECT_EQ(schedule.due(), now + 501ms);
+  EXPECT_EQ(schedule.holder_to_purge(), "paused");
+  EXPECT_EQ(schedule.next_probe_at(), now + 501ms);
 }
 
 /// Paused readers got claims together with the writer. Those would outlast a third gate.
@@ -295,11 +296,11 @@ TEST_F(Probes, PurgeBeforeTheGateOfAPausedWriterExpires) {
   probe(State::free);
   probe(State::signalled);
   probe(State::held, 2700ms, "paused");
-  EXPECT_EQ(schedule.due(), now + 2200ms);
+  EXPECT_EQ(schedule.next_probe_at(), now + 2200ms);
   EXPECT_EQ(probe(State::held, 500ms, "paused"), ProbeMode::purge);
   EXPECT_THAT(std::string{write_lock_script.text},
               HasSubstr("math.min(ARGV[2], " +
-                        std::to_string(ProbeSchedule::shortest_queue_stall.count()) + ")"));
+                        std::to_string(LockProbeSchedule::shortest_queue_stall.count()) + ")"));
 }
 
 TEST_F(Probes, StillPurgeAfterAnotherProbeInTheWindow) {
@@ -337,21 +338,21 @@ TEST_F(Probes, PurgeForAClaimThatTheShortLeaseOfAnotherPermitHasHidden) {
   for (const auto* const id : {"live", "paused"}) ids.emplace_back().text = id;
   for (int renewal = 0; renewal < 4; ++renewal) probe(State::held, 950ms, "live");
   probe(State::held, 400ms, "paused");
-  EXPECT_EQ(schedule.purge_target(), "paused");
+  EXPECT_EQ(schedule.holder_to_purge(), "paused");
   EXPECT_EQ(probe(State::held, 400ms, "paused"), ProbeMode::purge);
 }
 
 TEST_F(Probes, LetTheHoldersClientSignalTheEndOfAMinHold) {
   probe(State::held, 900ms, "id\x1fkept");
-  EXPECT_EQ(schedule.due(), now + 911ms);
+  EXPECT_EQ(schedule.next_probe_at(), now + 911ms);
   schedule.add_waiter(now, 2s, true);
   probe(State::free);
-  EXPECT_EQ(schedule.due(), now + 10ms);
+  EXPECT_EQ(schedule.next_probe_at(), now + 10ms);
   probe(State::held, 30s, "next");
-  schedule.end_min_hold();
+  schedule.on_min_hold_ended();
   EXPECT_TRUE(schedule.is_due(now));
   EXPECT_EQ(probe(State::signalled), ProbeMode::wake_first);
-  EXPECT_FALSE(schedule.owes_wake_up());
+  EXPECT_FALSE(schedule.must_wake_after_min_hold());
 }
 
 TEST(ProbeScript, HasThePurgeWindowOfTheSchedule) {

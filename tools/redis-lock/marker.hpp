@@ -35,7 +35,7 @@ class InspectableOnce : public redis_lock::detail::Once {
     limits.retry_for = retry_for;
     const auto read = [&](detail::Connection& connection) -> std::optional<Marker> {
       detail::Commands commands;
-      commands.add({"GET", key}).add({"PTTL", key}).expect_data();
+      commands.add({"GET", key}).add({"PTTL", key}).allow_large_replies();
       const auto replies = connection.exchange(commands);
       const auto id = detail::string_of(replies.front(), "GET");
       const std::chrono::milliseconds left{detail::integer_of(replies.back(), "PTTL")};

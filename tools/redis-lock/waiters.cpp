@@ -156,7 +156,7 @@ class WaiterCounter {
 [[nodiscard]] std::vector<std::string> read_blocked_clients(detail::Connection& connection,
                                                             int database) {
   detail::Commands commands;
-  commands.add({"CLIENT", "LIST"}).expect_data();
+  commands.add({"CLIENT", "LIST"}).allow_large_replies();
   const auto reply = connection.exchange(commands).front();
   return blocked_clients(detail::string_of(reply, "CLIENT LIST").value_or(""), database);
 }

@@ -101,7 +101,7 @@ class ComputeScope : Pinned {
     const Deadline& retry_deadline = never, Cancellation* cancellation = nullptr) {
   require_size("key", name, size_limit::name);
   auto limits = client.default_limits(client.slot_of(value_key(client.endpoint(), name)));
-  limits.deadline = retry_deadline;
+  limits.caller_deadline = retry_deadline;
   limits.cancellation = cancellation;
   return client.run_operation(operation, name, limits, [&](OperationLink& link) {
     auto replies = link.exchange(commands);
@@ -138,7 +138,7 @@ REDIS_LOCK_DEFINITION ValueLock::Found ValueLock::fetch_value(milliseconds refre
                                                               Cancellation* cancellation) {
   const auto key = key_of_value();
   Commands commands;
-  commands.add({"GET", key}).expect_data();
+  commands.add({"GET", key}).allow_large_replies();
   if (refresh_before > milliseconds::zero()) commands.add({"PTTL", key});
   const auto sent = Time::clock::now();
   const auto replies = run_value_commands(state().backend().client(), "get", name(), commands,
@@ -285,8 +285,9 @@ REDIS_LOCK_DEFINITION void ValueLock::keep_reserved_until(Time time) {
 REDIS_LOCK_DEFINITION std::optional<std::string> Cache::get(const std::string& key) {
   const auto name = prefix_ + key;
   const auto redis_key = detail::value_key(client_.state_->endpoint(), name);
-  const auto replies = detail::run_value_commands(
-      *client_.state_, "get", name, detail::Commands{}.add({"GET", redis_key}).expect_data());
+  const auto replies =
+      detail::run_value_commands(*client_.state_, "get", name,
+                                 detail::Commands{}.add({"GET", redis_key}).allow_large_replies());
   return detail::string_of(replies.front(), "GET");
 }
 

@@ -58,8 +58,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   using Function = std::function<void(std::stop_token, std::uint64_t)>;
   using OnOtherLeader = std::function<void(const std::string&)>;
 
-  /// Creates the lock `name`, with fencing turned on. Starts no thread until start(). Throws
-  /// std::invalid_argument if `function` is empty, or the name or the options are invalid.
+  /// Creates the lock `name`, with fencing turned on. Starts no thread until start_threads().
+  /// Throws std::invalid_argument if `function` is empty, or the name or the options are invalid.
   Campaign(Client client, std::string name, Function function, Options options)
       : term_function_(std::move(function)),
         on_error_(options.on_error),
@@ -77,7 +77,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// Starts the campaign thread, and also the watcher thread if `on_other` is not empty. Throws
   /// Error if a thread cannot be started. The threads may use the Leader immediately, so all its
   /// members must be initialized before this call.
-  void start(OnOtherLeader on_other) {
+  void start_threads(OnOtherLeader on_other) {
     if (on_other)
       watcher_thread_ = start_thread(
           [this, on_other_leader = std::move(on_other)] { watch_other_leaders(on_other_leader); });
@@ -322,7 +322,7 @@ REDIS_LOCK_DEFINITION Leader::Leader(
         return detail::new_shared<Campaign>(std::move(client), std::move(name), std::move(function),
                                             std::move(options));
       }) {
-  campaign_->start(std::move(on_other));
+  campaign_->start_threads(std::move(on_other));
 }
 
 REDIS_LOCK_DEFINITION Leader::~Leader() {

@@ -39,13 +39,13 @@ struct AcquisitionDriver {
       for (;;) {
         switch (step.action) {
           case Action::exchange: {
-            auto replies = link.exchange(commands(), step.time);
+            auto replies = link.exchange(commands(), step.pause_or_block_time);
             step = on_replies(link, replies);
             link.recycle_reply_buffer(std::move(replies));
             break;
           }
           case Action::pause:
-            link.pause(step.time);
+            link.pause(step.pause_or_block_time);
             step = on_pause_end(link);
             break;
           case Action::acquired: return step.lease_end;
@@ -64,18 +64,19 @@ struct AcquisitionDriver {
   /// acquisition a fresh id.
   template <class Link>
   [[nodiscard]] Step begin(Link& link) const {
-    if (next_id && acquisition.in_doubt()) acquisition.replace_id(*next_id);
+    if (next_id && acquisition.id_may_hold_lock()) acquisition.replace_id(*next_id);
     (void)link.take_was_redirected();
     return acquisition.begin(Clock::now(), link.capabilities(), link.is_slow_to_cancel());
   }
   /// Passes the replies of an exchange to the acquisition, and returns the next step.
   template <class Link>
   [[nodiscard]] Step on_replies(Link& link, const Replies& replies) const {
-    const bool was_redirected = link.take_was_redirected();
+    const bool has_replies_from_ask_target = link.take_was_redirected();
     const auto now = Clock::now();
     link.record_round_trip(now);
-    const auto step = acquisition.on_replies({replies, now, link.cancelled(), was_redirected});
-    acquisition.update_capabilities(link.capabilities());
+    const auto step =
+        acquisition.on_replies({replies, now, link.cancelled(), has_replies_from_ask_target});
+    acquisition.copy_learnt_capabilities_to(link.capabilities());
     return step;
   }
   /// Tells the acquisition that the pause between two attempts has ended, and returns the next
@@ -91,9 +92,9 @@ struct AcquisitionDriver {
   /// Otherwise rethrows the Failure, so it must be called from the catch block.
   template <class Link>
   std::optional<Time> on_failure(Link& link) const {
-    link.set_progress(acquisition.progress());
+    link.set_progress(acquisition.progress_on_connection());
     if (link.needs_undo()) release_untrusted_attempt(link);
-    if (next_id && acquisition.is_stopping()) {
+    if (next_id && acquisition.is_releasing_after_giving_up()) {
       acquisition.replace_id(*next_id);  // queues the release of the old id
       return std::nullopt;
     }

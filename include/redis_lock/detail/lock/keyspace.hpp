@@ -131,17 +131,17 @@ struct MovedKey {
 /// `signal_expire` is the lifetime in milliseconds of a signal that wakes a waiter.
 template <class Link>
 [[nodiscard]] Reply reset_split_keys(Link& link, const Keys& keys, std::string_view signal_expire) {
-  const auto* const count = keys.is_set() ? "ZCARD" : "GET";
+  const auto* const count = keys.uses_sorted_set() ? "ZCARD" : "GET";
   auto held = send_command(link, Commands{}.add({count, keys.lock}));
   if (held.is_error()) return held;
   Commands commands;
   commands.add({"DEL", keys.lock});
-  if (!keys.peer_key.empty()) commands.add({"DEL", keys.peer_key});
-  for (const auto* signal : {&keys.signal, &keys.drained}) {
+  if (!keys.opposite_holders_key.empty()) commands.add({"DEL", keys.opposite_holders_key});
+  for (const auto* signal : {&keys.signal, &keys.readers_gone_signal}) {
     if (!signal->empty()) add_signal(commands, *signal, signal_expire);
   }
   for (const auto& reply : link.exchange(commands)) expect_no_error(reply);
-  const bool is_freed = keys.is_set() ? held.integer > 0 : !held.is_nil();
+  const bool is_freed = keys.uses_sorted_set() ? held.integer > 0 : !held.is_nil();
   return {Reply::Kind::integer, is_freed ? 1 : 0};
 }
 

@@ -55,7 +55,7 @@ struct ProbeTarget {
 /// and a new BLPOP would go to the back of the queue. While blocked, the waiter cannot notice that
 /// the holder has crashed (an expiring key sends no signal) or that its own connection has died.
 /// So the monitor runs probe_script on another connection, once for each lock that has waiters.
-/// ProbeSchedule decides when, and whether the probe wakes waiters. Probes that are due for the
+/// LockProbeSchedule decides when, and whether the probe wakes waiters. Probes that are due for the
 /// same server share one write.
 ///
 /// The monitor aborts a wait, and the waiter reconnects, in these cases:
@@ -122,7 +122,7 @@ class WaitMonitor final : public Loop::Job {
       lease_ends_at_ = left == no_expiry ? never : after(now, left);
       if (lock.running_probe_mode) abort_unless_probed_by_lease_end(now);
       lock.schedule.add_waiter(now, left, lock.waits.front()->uses_min_hold_);
-      monitor_.schedule_no_later_than(lock.schedule.due());
+      monitor_.schedule_no_later_than(lock.schedule.next_probe_at());
       return true;
     } catch (const std::exception&) {  // no thread, or out of memory
       return false;
@@ -139,14 +139,15 @@ class WaitMonitor final : public Loop::Job {
     /// Returns the time until which the waiter may stay blocked before it calls this function
     /// again. If that time is not later than `now`, the waiter must abort its BLPOP. Returns
     /// `never` if the wait is not registered.
-    [[nodiscard]] Time trusted_until(Time now) const noexcept override {
+    [[nodiscard]] Time may_stay_blocked_until(Time now) const noexcept override {
       if (!lock_) return never;  // an unmonitored BLPOP is short, and has its own timeout
       has_deadline_passed_early_ =
-          now + ProbeSchedule::follow_up_delay < blpop_ends_at_ && deadline_.at() <= now;
+          now + LockProbeSchedule::reprobe_delay < blpop_ends_at_ && deadline_.at() <= now;
       if (has_deadline_passed_early_) return now;
       const std::lock_guard guard{monitor_.mutex_};
       // A probe that is late because this process was paused proves nothing about the server.
-      const auto next = after(std::max(lock_->schedule.due(), now), monitor_.probe_timeout_);
+      const auto next =
+          after(std::max(lock_->schedule.next_probe_at(), now), monitor_.probe_timeout_);
       return std::min(trusted_until_, deadline_.may_move()
                                           ? std::min(next, now + Deadline::max_recheck_interval)
                                           : next);
@@ -247,10 +248,10 @@ class WaitMonitor final : public Loop::Job {
       const auto each = next++;
       auto& lock = each->second;
       if (lock.running_probe_mode) continue;  // the reply plans the next probe
-      if (lock.waits.empty() && !lock.schedule.owes_wake_up()) {
+      if (lock.waits.empty() && !lock.schedule.must_wake_after_min_hold()) {
         locks_.erase(each);
       } else if (!lock.schedule.is_due(now)) {
-        schedule_no_later_than(lock.schedule.due());
+        schedule_no_later_than(lock.schedule.next_probe_at());
       } else {
         lock.probed_server = topology_.presumed_server_of(lock.target.slot);
         due[text_of(lock.probed_server)].push_back(&lock);
@@ -258,7 +259,7 @@ class WaitMonitor final : public Loop::Job {
     }
     for (const auto& [server, locks] : due) start_batch(locks, now);
   } catch (const std::exception&) {  // out of memory
-    loop_.schedule_at(*this, Time::clock::now() + ProbeSchedule::follow_up_delay);
+    loop_.schedule_at(*this, Time::clock::now() + LockProbeSchedule::reprobe_delay);
   }
 
   /// Abandons the probes in progress. Call it when the loop has stopped.
@@ -277,7 +278,7 @@ class WaitMonitor final : public Loop::Job {
     const ProbeTarget target;
     /// The key of a value that also ends the waits; may be empty.
     const std::string awaited_value_key;
-    ProbeSchedule schedule;
+    LockProbeSchedule schedule;
     std::vector<Wait*> waits;             // the oldest first
     bool was_last_probe_answered = true;  // false if the latest probe failed
 
@@ -352,7 +353,7 @@ class WaitMonitor final : public Loop::Job {
         add_call(commands_, probe_call(keys, mode, signal_expire, lock.awaited_value_key));
       };
       if (lock.running_probe_mode == ProbeMode::purge)
-        add_purge(commands_, keys, signal_expire, lock.schedule.purge_target());
+        add_purge(commands_, keys, signal_expire, lock.schedule.holder_to_purge());
       const bool wakes = lock.running_probe_mode == ProbeMode::wake_first;
       lock.state_reply_index = commands_.size();
       add(wakes ? ProbeMode::wake_first : ProbeMode::inspect);
@@ -368,7 +369,7 @@ class WaitMonitor final : public Loop::Job {
       } catch (const std::exception&) {  // out of memory
         lock.was_last_probe_answered = false;
       }
-      if (!lock.was_last_probe_answered) lock.schedule.on_failure(now);
+      if (!lock.was_last_probe_answered) lock.schedule.on_probe_failed(now);
       // A server at its maxclients accepts a connection, and only then refuses it.
       if (const auto& failure = operation_.failure(); failure && is_connection_limit(*failure)) {
         for (auto* const wait : lock.waits) {
@@ -377,7 +378,7 @@ class WaitMonitor final : public Loop::Job {
         }
       }
       lock.running_probe_mode.reset();
-      monitor_.schedule_no_later_than(lock.schedule.due());
+      monitor_.schedule_no_later_than(lock.schedule.next_probe_at());
     }
 
     /// Passes the result of the probe to the lock's schedule and waits. Returns false if the probe
@@ -389,7 +390,8 @@ class WaitMonitor final : public Loop::Job {
       if (!result || !last) return false;
       result->queue_was_empty = last->queue_was_empty;
       const auto ticks = static_cast<std::uint64_t>(now.time_since_epoch().count());
-      lock.schedule.on_result(*result, sent_at_, now, mix_bits(ticks + lock.last_reply_index));
+      lock.schedule.on_probe_result(*result, sent_at_, now,
+                                    mix_bits(ticks + lock.last_reply_index));
       for (auto* const wait : lock.waits) wait->on_probe_reply(*result, server_, sent_at_, now);
       // If the wake-up came before Redis had ended the min_hold, repeat it when the key expires.
       const bool is_early =
@@ -423,13 +425,13 @@ class WaitMonitor final : public Loop::Job {
   /// The caller must hold mutex_.
   void add_wake_up(const ProbeTarget& target, Time time) {
     schedule_no_later_than(
-        wake_ups_.emplace(after(time, ProbeSchedule::expiry_margin), target)->first);
+        wake_ups_.emplace(after(time, LockProbeSchedule::expiry_margin), target)->first);
   }
 
   /// Passes the wake-ups that are due to the schedules of their locks, which send them as probes.
   void schedule_due_wake_ups(Time now) {
     while (!wake_ups_.empty() && wake_ups_.begin()->first <= now) {
-      find_or_add_lock(wake_ups_.begin()->second, {}, now).schedule.end_min_hold();
+      find_or_add_lock(wake_ups_.begin()->second, {}, now).schedule.on_min_hold_ended();
       wake_ups_.erase(wake_ups_.begin());
     }
     if (!wake_ups_.empty()) schedule_no_later_than(wake_ups_.begin()->first);

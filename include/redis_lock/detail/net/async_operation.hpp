@@ -226,11 +226,11 @@ class AsyncOperation : Pinned {
   void perform_step(const Step& step, Time now) {
     switch (step.action) {
       case Action::exchange:
-        block_time_ = step.time;
-        return send_request(*connection_, driver_.commands(), step.time, now);
+        block_time_ = step.pause_or_block_time;
+        return send_request(*connection_, driver_.commands(), step.pause_or_block_time, now);
       case Action::pause:
         state_ = State::pausing;
-        next_run_at_ = after(now, step.time);
+        next_run_at_ = after(now, step.pause_or_block_time);
         return;
       case Action::acquired: return succeed(step.lease_end);
       case Action::done: return succeed(std::nullopt);
@@ -286,10 +286,10 @@ class AsyncOperation : Pinned {
     if (!resend_->is_for_ask_target())
       return send_request(*connection_, resend_->commands(), milliseconds::zero(), now);
     state_ = State::redirecting;
-    ask_connection_ = pool_.take_ask_target(resend_->server());
+    ask_connection_ = pool_.take_ask_target(resend_->ask_target());
     if (!ask_connection_) {
-      pending_connection_ = connector_->begin_connect_to(Connector::Purpose::ask_target,
-                                                         resend_->server(), loop_.waker_for(job_));
+      pending_connection_ = connector_->begin_connect_to(
+          Connector::Purpose::ask_target, resend_->ask_target(), loop_.waker_for(job_));
     }
     continue_redirect(now);
   }
@@ -300,7 +300,7 @@ class AsyncOperation : Pinned {
   void continue_redirect(Time now) {
     try {
       if (!ask_connection_ && !(ask_connection_ = advance_pending_connection())) return;
-      ask_connection_->begin_operation({limits_.deadline.at()});
+      ask_connection_->begin_operation({limits_.caller_deadline.at()});
       return send_request(*ask_connection_, resend_->commands(), resend_->block_time(block_time_),
                           now);
     } catch (const Failure& failure) {

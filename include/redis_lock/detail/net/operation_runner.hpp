@@ -92,9 +92,9 @@ class OperationRunner final : private Redirector {
   /// Prepares `connection` for an attempt of the operation that has these `limits`.
   void prepare_connection(Connection& connection, const OperationLimits& limits) {
     connection.set_owner(pool_);
-    connection.begin_operation({limits.deadline.at(), limits.cancellation, limits.monitored_wait,
-                                limits.slot, topology().is_cluster() ? this : nullptr,
-                                limits.has_independent_replies});
+    connection.begin_operation(
+        {limits.caller_deadline.at(), limits.cancellation, limits.monitored_wait, limits.slot,
+         topology().is_cluster() ? this : nullptr, limits.has_independent_replies});
   }
 
   [[nodiscard]] const std::shared_ptr<Connector>& connector() const noexcept { return connector_; }
@@ -110,16 +110,16 @@ class OperationRunner final : private Redirector {
   }
 
   void send_to_ask_target(const Resend& resend, Replies& replies, milliseconds wait) override {
-    auto target = pool_.take_ask_target(resend.server());
+    auto target = pool_.take_ask_target(resend.ask_target());
     if (!target)
       target = connector_->wait_until_open(
-          connector_->begin_connect_to(Connector::Purpose::ask_target, resend.server()));
+          connector_->begin_connect_to(Connector::Purpose::ask_target, resend.ask_target()));
     try {
       auto again = target->exchange(resend.commands(), resend.block_time(wait));
       resend.merge_replies(replies, again);
     } catch (const Failure& failure) {
       pool_.give_back(std::move(target));
-      throw topology().ask_target_failed(resend.server(), failure);
+      throw topology().ask_target_failed(resend.ask_target(), failure);
     }
     pool_.give_back(std::move(target));
   }

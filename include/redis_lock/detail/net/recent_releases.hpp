@@ -29,21 +29,21 @@ class RecentReleases : Pinned {
   /// Returns the number of failovers so far, counted as the calls of repeat_all().
   [[nodiscard]] unsigned failover_count() const noexcept { return failover_count_; }
 
-  /// Records a release that has been sent or queued. `needed_until` is when the lease of the id has
-  /// certainly expired. `failovers` is what failover_count() returned before the release was sent.
-  /// If that count has changed, the old master may have confirmed the release, so it is repeated
-  /// immediately.
-  void add(const ReleaseTarget& target, Time needed_until, unsigned failovers) noexcept try {
+  /// Records a release that has been sent or queued. `lease_expired_by` is when the lease of the id
+  /// has certainly expired. `failovers` is what failover_count() returned before the release was
+  /// sent. If that count has changed, the old master may have confirmed the release, so it is
+  /// repeated immediately.
+  void add(const ReleaseTarget& target, Time lease_expired_by, unsigned failovers) noexcept try {
     const auto now = Time::clock::now();
     {
       const std::lock_guard guard{mutex_};
       while (!entries_.empty() &&
              (entries_.size() >= max_entries || entries_.front().at < now - retention_time))
         entries_.pop_front();
-      entries_.push_back({target, now, needed_until});
+      entries_.push_back({target, now, lease_expired_by});
       if (failovers == failover_count_) return;
     }
-    repeat({target, now, needed_until});
+    repeat({target, now, lease_expired_by});
   } catch (const std::exception&) {  // out of memory: at worst, the lock stays until it expires
   }
 
@@ -57,7 +57,7 @@ class RecentReleases : Pinned {
     }
     const auto now = Time::clock::now();
     for (const auto& entry : all) {
-      if (now < entry.needed_until) repeat(entry);
+      if (now < entry.lease_expired_by) repeat(entry);
     }
   }
 
@@ -65,14 +65,14 @@ class RecentReleases : Pinned {
   void drop_expired() noexcept {
     const auto now = Time::clock::now();
     const std::lock_guard guard{mutex_};
-    while (!entries_.empty() && entries_.front().needed_until <= now) entries_.pop_front();
+    while (!entries_.empty() && entries_.front().lease_expired_by <= now) entries_.pop_front();
   }
 
  private:
   struct Entry {
     ReleaseTarget target;
-    Time at;            // when it was released
-    Time needed_until;  // when its lease has certainly expired
+    Time at;                // when it was released
+    Time lease_expired_by;  // when its lease has certainly expired
   };
 
   /// How far the record reaches back from the latest release. The leading sentinel announces a
@@ -84,7 +84,7 @@ class RecentReleases : Pinned {
   /// Queues a new release for the id of `entry`. Its result is not reported.
   void repeat(const Entry& entry) {
     queue_.add(std::make_unique<PendingRelease>(new_shared<const ReleaseTarget>(entry.target),
-                                                entry.needed_until, false),
+                                                entry.lease_expired_by, false),
                never);
   }
 

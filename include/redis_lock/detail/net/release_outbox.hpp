@@ -95,7 +95,8 @@ class ReleaseOutbox : Pinned {
       return result;
     } catch (const Failure& failure) {
       if (failure.is_transient()) {
-        outages.begin(server(), failure, is_lost || Time::clock::now() >= limits.deadline.at());
+        outages.begin(server(), failure,
+                      is_lost || Time::clock::now() >= limits.caller_deadline.at());
       } else {
         runner_.pool().give_back(std::exchange(last, nullptr));
       }
@@ -134,19 +135,19 @@ class ReleaseOutbox : Pinned {
   ///
   /// `connection` carried the attempt, and is null if it is closed. The attempt may still be
   /// blocked in BLPOP there, so the connection is half-closed, which makes the server end the
-  /// BLPOP. Set `owes_signal` if the BLPOP may have taken the signal of another release: the next
-  /// waiter is then woken.
+  /// BLPOP. Set `must_wake_next_waiter` if the BLPOP may have taken the signal of another release:
+  /// the next waiter is then woken.
   void send_after_attempt(std::unique_ptr<Connection> connection, const ReleaseTarget& abandoned,
-                          milliseconds lease, bool owes_signal = false) noexcept {
+                          milliseconds lease, bool must_wake_next_waiter = false) noexcept {
     const PthreadCancelGuard no_cancellation;
     try {
       const auto target = new_shared<const ReleaseTarget>(abandoned);
-      const auto needed_until = after(Time::clock::now(), lease);
-      auto signal = owes_signal ? PendingRelease::wake_only(target) : nullptr;
-      auto copy = std::make_unique<PendingRelease>(target, needed_until);
+      const auto lease_expired_by = after(Time::clock::now(), lease);
+      auto signal = must_wake_next_waiter ? PendingRelease::wake_only(target) : nullptr;
+      auto copy = std::make_unique<PendingRelease>(target, lease_expired_by);
       if (connection && connection->is_in_sync()) {
         pipeline_after_attempt(*connection, std::move(signal),
-                               std::make_unique<PendingRelease>(target, needed_until));
+                               std::make_unique<PendingRelease>(target, lease_expired_by));
       } else if (signal) {
         send_later(std::move(signal));
       }
@@ -209,7 +210,7 @@ class ReleaseOutbox : Pinned {
   }
 
   void record_as_recent(const PendingRelease& release) noexcept {
-    recent_releases_->add(release.release_target(), release.needed_until(),
+    recent_releases_->add(release.release_target(), release.lease_expired_by(),
                           recent_releases_->failover_count());
   }
   [[nodiscard]] ReleasePtr recorded_as_recent(ReleasePtr release) noexcept {
@@ -236,7 +237,7 @@ class ReleaseOutbox : Pinned {
   void send_due_releases(Time deadline) noexcept try {
     const auto now = Time::clock::now();
     auto& topology = runner_.topology();
-    while (const auto key = queue_.find_due(now, [](const PendingRelease&) { return true; })) {
+    while (const auto key = queue_.first_due_key(now, [](const PendingRelease&) { return true; })) {
       OperationLimits limits{milliseconds::zero(), deadline, nullptr, topology.slot_of(*key)};
       limits.is_for_holder = limits.has_independent_replies = true;
       ReleaseDriver drive{queue_, topology, limits.slot};

@@ -70,8 +70,8 @@ class ReleaseDriver final : public BatchDriver {
       auto outcome = PendingRelease::Outcome::again;
       if (reply.kind == Reply::Kind::other) {  // the command was redirected to a server that failed
         refusal.emplace(errc::connection_failed, "no answer", Failure::Kind::transient);
-      } else if (release->accept_as_result(reply)) {
-        outcome = release->on_reply(reply, release->is_repeated());
+      } else if (release->accept_reply_or_fall_back(reply)) {
+        outcome = release->on_reply(reply, release->may_be_repeat_send());
       }
       if (outcome == PendingRelease::Outcome::refused)
         refusal.emplace(errc::server_error, reply.text, Failure::Kind::transient);
@@ -96,11 +96,11 @@ class ReleaseDriver final : public BatchDriver {
     ReleaseList later;
     while (auto release = to_resend_.take()) {
       const bool is_final = failure && !failure->is_transient();
-      if (failure && (is_final || now >= release->report_at)) {
+      if (failure && (is_final || now >= release->report_failure_from)) {
         release->on_failure(*failure);
-        release->report_at = never;
+        release->report_failure_from = never;
       }
-      release->next_attempt = next;
+      release->next_resend_at = next;
       (is_final ? ended_ : later).add(std::move(release));
     }
     queue_.put_back(std::move(later));
@@ -161,7 +161,7 @@ class ReleaseSender final : public Loop::Job {
   void advance() noexcept override {
     const auto now = Time::clock::now();
     try {
-      while (const auto key = queue_.find_due(now, [this](const PendingRelease& release) {
+      while (const auto key = queue_.first_due_key(now, [this](const PendingRelease& release) {
         return !has_batch_for(topology_.presumed_server_of(topology_.slot_of(release.key())));
       })) {
         running_batches_.start(new_shared<ReleaseBatch>(*this, topology_.slot_of(*key)));
@@ -173,7 +173,7 @@ class ReleaseSender final : public Loop::Job {
     } catch (const std::exception&) {  // out of memory: retry later
     }
     // A release that is still due is waiting for its server's batch to end, or for memory.
-    const auto next = queue_.next_attempt();
+    const auto next = queue_.next_resend_at();
     if (next != never) loop_.schedule_at(*this, std::max(next, now + poll_interval));
   }
 

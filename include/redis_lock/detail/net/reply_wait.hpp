@@ -96,7 +96,8 @@ struct ReplyWait {
   /// Returns the time at which the wait times out: the deadline, or an earlier time if the
   /// WaitMonitor trusts the connection only until then.
   [[nodiscard]] Time timeout_at(Time now) const {
-    return monitored_wait ? std::min(deadline, monitored_wait->trusted_until(now)) : deadline;
+    return monitored_wait ? std::min(deadline, monitored_wait->may_stay_blocked_until(now))
+                          : deadline;
   }
 };
 

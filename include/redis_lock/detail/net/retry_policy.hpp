@@ -28,7 +28,7 @@ struct OperationLimits {
   /// How long to keep reconnecting after a connection has failed.
   milliseconds retry_for;
   /// The caller's deadline, after which the operation stops reconnecting.
-  Deadline deadline = never;
+  Deadline caller_deadline = never;
   /// Lets another thread cancel the operation. May be null.
   Cancellation* cancellation = nullptr;
   /// The cluster slot of the operation's keys. It is 0 without a cluster.
@@ -62,7 +62,7 @@ class RetryPolicy {
   /// working server to meet.
   [[nodiscard]] Time begin_connecting() {
     connecting_since_ = Time::clock::now();
-    return std::min(limits_.deadline.at(), give_up_at_);
+    return std::min(limits_.caller_deadline.at(), give_up_at_);
   }
 
   /// Records a failed attempt. `connection` is the connection that it used, or null if none could
@@ -93,7 +93,7 @@ class RetryPolicy {
     if (is_new) give_up_at_ = retry_timer_.give_up_at(limits_.retry_for);
     // After a failure on a pooled connection, one new connection is always tried, unless the
     // attempt timed out and the deadline has passed.
-    const bool is_over = now >= limits_.deadline.at();
+    const bool is_over = now >= limits_.caller_deadline.at();
     const bool out_of_time = is_new ? is_over || now >= give_up_at_ : is_over && is_timeout;
     if (failure.is_transient() && !is_silent && !is_cancelled && !out_of_time) {
       // A pooled connection that was closed is no evidence about the server, so do not keep that
@@ -110,7 +110,7 @@ class RetryPolicy {
   [[nodiscard]] Time next_attempt_at() {
     const auto since = std::exchange(connecting_since_, never);
     if (since == never) return Time::clock::now();
-    return std::min(limits_.deadline.at(), after(since, retry_timer_.next_pause()));
+    return std::min(limits_.caller_deadline.at(), after(since, retry_timer_.next_pause()));
   }
 
  private:

@@ -301,7 +301,7 @@ class Topology : Pinned {
       const bool has_moved = reply.is_error("MOVED");
       if (!has_moved && !reply.is_error("ASK")) {
         // The WAIT for replicas must follow the redirected commands to the ASK target.
-        if (resend && commands.is_wait(i)) resend->add(commands, i);
+        if (resend && commands.is_wait_for_replicas(i)) resend->add(commands, i);
         continue;
       }
       const auto redirection = redirection_of(reply, asked);
@@ -317,7 +317,7 @@ class Topology : Pinned {
         reply.text.insert(0, "TRYAGAIN ");
       } else if (!commands.is_blpop(i)) {  // a BLPOP would block there while replies are due here
         if (!resend) resend.emplace(to);
-        if (resend->server() == to) resend->add(commands, i);
+        if (resend->ask_target() == to) resend->add(commands, i);
       }
     }
     return resend;

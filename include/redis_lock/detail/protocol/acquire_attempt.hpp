@@ -21,22 +21,23 @@
 
 namespace redis_lock::detail {
 
-/// Returns how much longer than its timeout a blocking command may take: 2 s if `whole_seconds` is
-/// true, and otherwise zero. `whole_seconds` is true for servers before Redis 6.0, whose clocks are
-/// coarser.
-[[nodiscard]] constexpr milliseconds blocking_slack(bool whole_seconds) noexcept {
-  return milliseconds{whole_seconds ? 2000 : 0};
+/// Returns how much longer than its timeout a blocking command may take: 2 s if
+/// `blpop_needs_whole_seconds` is true, and otherwise zero. `blpop_needs_whole_seconds` is true for
+/// servers before Redis 6.0, whose clocks are coarser.
+[[nodiscard]] constexpr milliseconds blocking_slack(bool blpop_needs_whole_seconds) noexcept {
+  return milliseconds{blpop_needs_whole_seconds ? 2000 : 0};
 }
 
-/// Formats a BLPOP timeout in seconds, rounded down to an integer if `whole_seconds` is true. A
-/// `time` of 1 ms always becomes "0.0011". Avoids printf(), which would use the decimal point of
-/// the locale.
-[[nodiscard]] inline std::string format_blpop_timeout(milliseconds time, bool whole_seconds) {
+/// Formats a BLPOP timeout in seconds, rounded down to an integer if `blpop_needs_whole_seconds` is
+/// true. A `time` of 1 ms always becomes "0.0011". Avoids printf(), which would use the decimal
+/// point of the locale.
+[[nodiscard]] inline std::string format_blpop_timeout(milliseconds time,
+                                                      bool blpop_needs_whole_seconds) {
   // Redis from 6.0 until January 2023 rounds 0.001 down to 0, which blocks forever (redis/redis
   // issue 11687).
   if (time == milliseconds{1}) return "0.0011";
   auto text = std::to_string(time.count() / 1000);
-  if (whole_seconds) return text;
+  if (blpop_needs_whole_seconds) return text;
   const auto fraction = std::to_string(time.count() % 1000);
   return text.append(".").append(3 - fraction.size(), '0').append(fraction);
 }
@@ -101,22 +102,23 @@ struct AcquireAttempt {
   /// The timeout of the BLPOP. If it is zero, no BLPOP is sent.
   milliseconds block_time{};
   /// True if the server accepts only whole seconds as a BLPOP timeout.
-  bool whole_seconds = false;
+  bool blpop_needs_whole_seconds = false;
   /// If true, a probe removes stale signals before the BLPOP.
-  bool clears_signal = false;
+  bool clears_stale_signals = false;
   /// The value whose existence makes the lock unnecessary, or null if there is none.
-  AwaitedValue* awaited = nullptr;
+  AwaitedValue* awaited_value = nullptr;
   Approach approach = Approach::direct;
   /// If true, a harmless script call follows the SET, to check that the server runs scripts.
   /// Without scripts, the lock could never be released.
-  bool checks_scripting = false;
+  bool checks_script_support = false;
   /// The id of an earlier attempt whose reply was lost, which is released first. Empty if none is.
   std::string_view abandoned_id{};
   /// The release of the caller's previous acquisition, to be resent before this attempt. It was
   /// already sent on another connection, but has no reply yet.
-  std::optional<ScriptCall> release{};
-  /// The indexes of the replies to `release`, and to the SET or the script that replaces it.
-  std::size_t release_reply_index = 0, set_reply_index = 0;
+  std::optional<ScriptCall> release_to_resend{};
+  /// The indexes of the replies to `release_to_resend`, and to the SET or the script that replaces
+  /// it.
+  std::size_t release_reply_index = 0, acquire_reply_index = 0;
   /// True if this writer has closed the writer gate, and waits for the readers to release.
   bool holds_writer_gate = false;
 
@@ -129,48 +131,53 @@ struct AcquireAttempt {
   enum class Grant : unsigned char { refused, granted, writer_gate_closed, unneeded };
 
   /// Returns whether the keys are those of a plain Lock, and not of a SharedLock or a Semaphore.
-  [[nodiscard]] bool is_for_lock() const noexcept { return keys.kind == Keys::Kind::lock; }
+  [[nodiscard]] bool is_for_plain_lock() const noexcept { return keys.kind == Keys::Kind::lock; }
   /// Returns whether a grant comes with a fencing token.
   [[nodiscard]] bool is_fenced() const noexcept { return !keys.fence.empty(); }
-  [[nodiscard]] bool yields() const noexcept { return approach == Approach::yielding; }
+  [[nodiscard]] bool yields_to_woken_waiter() const noexcept {
+    return approach == Approach::yielding;
+  }
   /// Returns whether the attempt has a BLPOP.
   [[nodiscard]] bool is_blocking() const noexcept { return block_time > block_time.zero(); }
   /// Returns whether the attempt only sends PTTL, and so cannot acquire the lock. That is so if it
   /// yields, and is for a Lock or a write lock.
-  [[nodiscard]] bool only_reads_ttl() const noexcept { return yields() && !keys.is_set(); }
+  [[nodiscard]] bool only_reads_ttl() const noexcept {
+    return yields_to_woken_waiter() && !keys.uses_sorted_set();
+  }
 
   /// Appends the attempt's commands, and records the indexes of their replies. `expire` is the
   /// lease in milliseconds, or empty for a lease without expiry.
-  void add_to(Commands& commands, std::string_view expire) {
+  void add_commands_to(Commands& commands, std::string_view expire) {
     if (only_reads_ttl()) {
       commands.add({"PTTL", keys.lock});
       return;
     }
-    const bool is_set = is_for_lock() && !is_fenced() && !awaited;
-    checks_scripting = checks_scripting && is_set;
+    const bool is_set = is_for_plain_lock() && !is_fenced() && !awaited_value;
+    checks_script_support = checks_script_support && is_set;
     if (!abandoned_id.empty())
       add_silent_release(commands, keys, std::exchange(abandoned_id, {}), signal_expire);
     release_reply_index = commands.size();
-    if (release) add_call(commands, *release, SendScript::as_text);
+    if (release_to_resend) add_call(commands, *release_to_resend, SendScript::as_text);
     if (is_blocking()) {
-      const auto& signal = holds_writer_gate ? keys.drained : keys.signal;
-      if (clears_signal) add_call(commands, probe_call(keys, ProbeMode::inspect, signal_expire));
-      commands.add({"BLPOP", signal, format_blpop_timeout(block_time, whole_seconds)});
+      const auto& signal = holds_writer_gate ? keys.readers_gone_signal : keys.signal;
+      if (clears_stale_signals)
+        add_call(commands, probe_call(keys, ProbeMode::inspect, signal_expire));
+      commands.add({"BLPOP", signal, format_blpop_timeout(block_time, blpop_needs_whole_seconds)});
     }
-    set_reply_index = commands.size();
+    acquire_reply_index = commands.size();
     if (!is_set) {
       add_call(commands, acquire_script_call(expire));
-      if (awaited) commands.expect_data();
+      if (awaited_value) commands.allow_large_replies();
     } else if (expire.empty()) {
       commands.add({"SET", keys.lock, id, "NX"});
     } else {
       commands.add({"SET", keys.lock, id, "NX", "PX", expire});
     }
-    if (is_for_lock()) commands.add({"PTTL", keys.lock});
+    if (is_for_plain_lock()) commands.add({"PTTL", keys.lock});
     // Check that the server runs scripts: call the release script without an id, which can match no
     // holder. A server with EVAL disabled replies NOSCRIPT here. The script is then resent as text,
     // and that produces the real error.
-    if (!checks_scripting) return;
+    if (!checks_script_support) return;
     const std::array<std::string_view, 5> words{"evalsha", release_script.digest, "2", keys.lock,
                                                 keys.signal};
     commands.add(words.data(), words.size(), &release_script);
@@ -180,28 +187,28 @@ struct AcquireAttempt {
   /// the one for a read lock or a permit, for a write lock, for a Lock with an awaited value, or
   /// for a Lock with fencing. Sends nothing.
   [[nodiscard]] ScriptCall acquire_script_call(std::string_view expire) const {
-    const auto& [lock, signal, fence, kind, peer_key, drained, capacity] = keys;
+    const auto& [lock, signal, fence, kind, opposite_holders_key, drained, capacity] = keys;
     const std::string_view waited = approach == Approach::waited ? "waited"
-                                    : yields()                   ? "yields"
+                                    : yields_to_woken_waiter()   ? "yields"
                                                                  : "";
     const std::string_view once = tries_once ? "once" : "";
-    if (keys.is_set())
+    if (keys.uses_sorted_set())
       return {&set_acquire_script,
-              {lock, signal, peer_key},
+              {lock, signal, opposite_holders_key},
               {id, expire, capacity, waited, signal_expire}};
     if (kind == Keys::Kind::writing)
-      return {&write_lock_script, {lock, peer_key, signal, fence}, {id, expire, once}};
-    if (!awaited) return {&fenced_acquire_script, {lock, fence}, {id, expire}};
-    const auto value = awaited->key;
+      return {&write_lock_script, {lock, opposite_holders_key, signal, fence}, {id, expire, once}};
+    if (!awaited_value) return {&fenced_acquire_script, {lock, fence}, {id, expire}};
+    const auto value = awaited_value->key;
     return {&make_value_script, {lock, signal, value, fence}, {id, expire, waited, signal_expire}};
   }
 
   /// Parses the reply to the SET or to the script that replaces it. Throws Failure if the reply is
   /// an error or malformed.
-  [[nodiscard]] Grant grant_of(const Reply& reply) const {
+  [[nodiscard]] Grant parse_grant(const Reply& reply) const {
     const auto& values = reply.elements;
-    if (is_for_lock()) {
-      if (awaited && values.size() == 1) return Grant::unneeded;
+    if (is_for_plain_lock()) {
+      if (awaited_value && values.size() == 1) return Grant::unneeded;
       const bool granted = is_fenced() ? reply.kind == Reply::Kind::string : reply.is_ok();
       expect_reply(reply, granted || reply.is_nil(), is_fenced() ? "the acquire script" : "SET");
       return granted ? Grant::granted : Grant::refused;
@@ -216,7 +223,7 @@ struct AcquireAttempt {
 
   /// Returns the fencing token from the reply of a script that has granted the lock. The token
   /// arrives as the text of a signed 64-bit number. Throws Failure if it is not positive.
-  [[nodiscard]] static std::uint64_t token_of(const Reply& reply) {
+  [[nodiscard]] static std::uint64_t parse_fencing_token(const Reply& reply) {
     const auto& counter = reply.elements.size() > 2 ? reply.elements[2] : reply;
     const auto count = std::strtoll(counter.text.c_str(), nullptr, 10);
     if (count <= 0) throw Failure{errc::protocol_error, "the fence does not count acquisitions"};
@@ -224,11 +231,11 @@ struct AcquireAttempt {
   }
 
   /// Returns the remaining lease of the current holder, from the attempt's replies. Returns
-  /// no_expiry if the lease has no expiry, and zero if the lock is free. Call grant_of() first,
+  /// no_expiry if the lease has no expiry, and zero if the lock is free. Call parse_grant() first,
   /// which checks the form of the replies. Throws Failure.
   [[nodiscard]] milliseconds remaining_lease_in(const Replies& replies) const {
-    return ttl_of(is_for_lock() ? replies[set_reply_index + 1]
-                                : replies[set_reply_index].elements[1]);
+    return ttl_of(is_for_plain_lock() ? replies[acquire_reply_index + 1]
+                                      : replies[acquire_reply_index].elements[1]);
   }
 };
 

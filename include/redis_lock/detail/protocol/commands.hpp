@@ -30,7 +30,8 @@ struct ScriptCall {
   const Script* script;
   /// The script's KEYS. Empty entries are skipped.
   std::array<std::string_view, 4> keys;
-  /// The script's ARGV. Only the first Script::arguments entries are sent, including empty ones.
+  /// The script's ARGV. Only the first Script::argument_count entries are sent, including empty
+  /// ones.
   std::array<std::string_view, 5> arguments;
 };
 
@@ -66,26 +67,26 @@ class Commands {
   /// Appends a copy of the command at the given index of `others`. An EVALSHA becomes an EVAL with
   /// the script's text.
   Commands& add_copy_as_eval(const Commands& others, std::size_t index) {
-    auto bytes = others.bytes_of(index);
+    auto bytes = others.encoded_command_at(index);
     if (const auto* const script = others.script(index)) {
       bytes_.append(bytes.substr(0, bytes.find('$'))).append("$4\r\nEVAL\r\n$");
       bytes_.append(std::to_string(script->text.size())).append("\r\n").append(script->text);
       bytes.remove_prefix(bytes.find(script->digest) + script->digest.size());
     }
     bytes_.append(bytes);
-    expects_data_ = expects_data_ || others.expects_data_;
+    allows_large_replies_ = allows_large_replies_ || others.allows_large_replies_;
     entries_.push_back({bytes_.size(), nullptr});
     return *this;
   }
   /// Declares that a reply may carry data of the application, and so may be large: see size_limit.
   /// Only Connection::exchange() reads such replies.
-  Commands& expect_data() noexcept {
-    expects_data_ = true;
+  Commands& allow_large_replies() noexcept {
+    allows_large_replies_ = true;
     return *this;
   }
   /// Removes all commands, but keeps the allocated memory.
   void clear() noexcept {
-    expects_data_ = false;
+    allows_large_replies_ = false;
     bytes_.clear();
     entries_.clear();
   }
@@ -96,17 +97,17 @@ class Commands {
   [[nodiscard]] std::size_t size() const noexcept { return entries_.size(); }
   [[nodiscard]] bool empty() const noexcept { return entries_.empty(); }
 
-  /// Returns whether expect_data() has declared that a reply may be large.
-  [[nodiscard]] bool expects_data() const noexcept { return expects_data_; }
+  /// Returns whether allow_large_replies() has declared that a reply may be large.
+  [[nodiscard]] bool allows_large_replies() const noexcept { return allows_large_replies_; }
   /// Returns the script that the command at this index calls by EVALSHA, or null if it calls none.
   [[nodiscard]] const Script* script(std::size_t index) const { return entries_[index].script; }
   /// Returns whether the command at this index is a BLPOP, whose reply the server may delay.
   [[nodiscard]] bool is_blpop(std::size_t index) const {
-    return begins_with(index, "*3\r\n$5\r\nBLPOP\r\n");
+    return command_begins_with(index, "*3\r\n$5\r\nBLPOP\r\n");
   }
   /// Returns whether the command at this index is a WAIT, which waits for replicas.
-  [[nodiscard]] bool is_wait(std::size_t index) const {
-    return begins_with(index, "*3\r\n$4\r\nWAIT\r\n");
+  [[nodiscard]] bool is_wait_for_replicas(std::size_t index) const {
+    return command_begins_with(index, "*3\r\n$4\r\nWAIT\r\n");
   }
 
  private:
@@ -122,11 +123,11 @@ class Commands {
 
   /// Returns whether the RESP encoding of the command at this index begins with the bytes `words`.
   /// These must be RESP too, from the array header on, such as "*3\r\n$4\r\nWAIT\r\n".
-  [[nodiscard]] bool begins_with(std::size_t index, std::string_view words) const {
-    return bytes_of(index).substr(0, words.size()) == words;
+  [[nodiscard]] bool command_begins_with(std::size_t index, std::string_view words) const {
+    return encoded_command_at(index).substr(0, words.size()) == words;
   }
   /// Returns the RESP encoding of the command at this index. Adding a command invalidates the view.
-  [[nodiscard]] std::string_view bytes_of(std::size_t index) const {
+  [[nodiscard]] std::string_view encoded_command_at(std::size_t index) const {
     const auto begin = index == 0 ? 0 : entries_[index - 1].end;
     return std::string_view{bytes_}.substr(begin, entries_[index].end - begin);
   }
@@ -141,7 +142,7 @@ class Commands {
 
   std::string bytes_;
   std::vector<Command> entries_;
-  bool expects_data_ = false;
+  bool allows_large_replies_ = false;
 };
 
 using redis_lock::Reply;
@@ -167,13 +168,13 @@ using Replies = std::vector<Reply>;
 struct Step {
   enum class Action : unsigned char {
     exchange,  // send commands(), then call on_replies()
-    pause,     // sleep for `time`, then call on_pause_end()
+    pause,     // sleep for `pause_or_block_time`, then call on_pause_end()
     acquired,  // the operation has finished, and holds a lease that ends at `lease_end`
     done       // the operation has finished, and has acquired nothing
   };
   Action action;
   /// The length of a pause. For an exchange, how long the server may block before it replies.
-  milliseconds time{};
+  milliseconds pause_or_block_time{};
   /// The time at which the acquired lease ends, or `never` if it has no expiry.
   Time lease_end{};
 };
@@ -195,12 +196,12 @@ struct Step {
 /// What a connection has learnt about its server from the replies so far.
 struct ServerCapabilities {
   /// True once the server has refused a fractional BLPOP timeout, as servers before Redis 6.0 do.
-  bool whole_seconds = false;
+  bool blpop_needs_whole_seconds = false;
   /// True once the server has accepted a script on keys without a hash tag.
   bool runs_scripts = false;
   /// True once the server has accepted a script on keys with a hash tag. A cluster behind a proxy
   /// runs only such scripts.
-  bool runs_tagged_scripts = false;
+  bool runs_scripts_on_tagged_keys = false;
 };
 
 /// How a script is sent to the server.
@@ -221,7 +222,7 @@ inline void add_call(Commands& commands, const ScriptCall& call,
     if (!key.empty()) *end++ = key;
   }
   words[2] = std::string_view{"01234"}.substr(static_cast<std::size_t>(end - &words[3]), 1);
-  end = std::copy_n(call.arguments.begin(), script.arguments, end);
+  end = std::copy_n(call.arguments.begin(), script.argument_count, end);
   commands.add(words.data(), static_cast<std::size_t>(end - words.data()),
                by_digest ? &script : nullptr);
 }
@@ -296,7 +297,8 @@ template <class Link>
 [[nodiscard]] ScanPage scan(Link& link, const std::vector<std::string_view>& prefixes,
                             std::string_view cursor) {
   Commands command;
-  command.add({"SCAN", cursor, "MATCH", scan_pattern(prefixes), "COUNT", "1000"}).expect_data();
+  command.add({"SCAN", cursor, "MATCH", scan_pattern(prefixes), "COUNT", "1000"})
+      .allow_large_replies();
   auto reply = send_command(link, command);
   expect_reply(reply, reply.elements.size() == 2 && reply.elements[1].kind == Reply::Kind::array,
                "SCAN");
@@ -325,12 +327,12 @@ class Resend {
  public:
   /// `server` is the target of an ASK redirect. If it is Address{}, the commands go to the same
   /// server as before.
-  explicit Resend(Address server = {}) : server_(std::move(server)) {}
+  explicit Resend(Address server = {}) : ask_target_(std::move(server)) {}
 
   /// Returns a Resend of the EVALSHA commands that got NOSCRIPT, or nothing if there are none.
   /// Ignores NOSCRIPT from other commands, because the application's own scripts may return it too.
-  [[nodiscard]] static std::optional<Resend> of_unknown_scripts(const Commands& commands,
-                                                                const Replies& replies) {
+  [[nodiscard]] static std::optional<Resend> for_noscript_replies(const Commands& commands,
+                                                                  const Replies& replies) {
     std::optional<Resend> resend;
     for (std::size_t i = 0; i < replies.size(); ++i) {
       if (!replies[i].is_error("NOSCRIPT") || !commands.script(i)) continue;
@@ -344,50 +346,50 @@ class Resend {
   void add(const Commands& commands, std::size_t index) {
     if (is_for_ask_target()) commands_.add({"ASKING"});
     commands_.add_copy_as_eval(commands, index);
-    indexes_.push_back(index);
-    has_wait_ = has_wait_ || commands.is_wait(index);
+    original_indexes_.push_back(index);
+    has_wait_command_ = has_wait_command_ || commands.is_wait_for_replicas(index);
   }
 
   /// Returns the target of the ASK redirect, or Address{} if the commands go to the same server.
-  [[nodiscard]] const Address& server() const noexcept { return server_; }
-  [[nodiscard]] bool is_for_ask_target() const noexcept { return server_ != Address{}; }
+  [[nodiscard]] const Address& ask_target() const noexcept { return ask_target_; }
+  [[nodiscard]] bool is_for_ask_target() const noexcept { return ask_target_ != Address{}; }
 
   /// Returns the commands to resend, including any ASKING before each.
   [[nodiscard]] const Commands& commands() const noexcept { return commands_; }
   /// Returns how long the server may delay its replies: `time`, which is the limit of the original
   /// batch, if a WAIT is resent, and otherwise zero.
   [[nodiscard]] milliseconds block_time(milliseconds time) const noexcept {
-    return has_wait_ ? time : milliseconds::zero();
+    return has_wait_command_ ? time : milliseconds::zero();
   }
 
   /// Moves the new replies from `again` to their positions in `first`, the replies to the original
   /// batch. No command is resent twice: another NOSCRIPT becomes a final error, and another
   /// redirect becomes TRYAGAIN, which is retried like any error of a slot migration.
   void merge_replies(Replies& first, Replies& again) const {
-    for (std::size_t i = 0; i < indexes_.size(); ++i) {
+    for (std::size_t i = 0; i < original_indexes_.size(); ++i) {
       auto& reply = again[is_for_ask_target() ? 2 * i + 1 : i];
       if (reply.is_error("NOSCRIPT")) reply.text.insert(0, "ERR ");
       if (is_for_ask_target() && (reply.is_error("MOVED") || reply.is_error("ASK")))
         reply.text.insert(0, "TRYAGAIN ");
-      first[indexes_[i]] = std::move(reply);
+      first[original_indexes_[i]] = std::move(reply);
     }
   }
   /// Marks the affected replies in `first` as lost, by giving them Reply::Kind::other. Call it if
   /// the ASK target has failed.
   void mark_replies_lost(Replies& first) const {
-    for (const auto index : indexes_) {
+    for (const auto index : original_indexes_) {
       first[index] = {};
       first[index].kind = Reply::Kind::other;
     }
   }
 
  private:
-  Address server_;
+  Address ask_target_;
   Commands commands_;
   /// For each resent command, its index in the original batch.
-  std::vector<std::size_t> indexes_;
+  std::vector<std::size_t> original_indexes_;
   /// True if one of the resent commands is a WAIT.
-  bool has_wait_ = false;
+  bool has_wait_command_ = false;
 };
 
 }  // namespace redis_lock::detail

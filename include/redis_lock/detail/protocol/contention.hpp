@@ -13,29 +13,32 @@ namespace redis_lock::detail {
 struct Contention {
   /// A lock is hot after this many short waits in a row. One is not enough: when many callers
   /// arrive together, the first waits are short although the queue is long.
-  static constexpr std::size_t short_waits_when_hot = 2;
+  static constexpr std::size_t short_waits_to_become_hot = 2;
 
   /// True if the latest acquisition found the lock held. The next one then yields to a waiter that
   /// is being woken.
   bool was_held = false;
   /// The number of short waits in a row, each of which began after the previous one had ended. It
-  /// stops at short_waits_when_hot.
-  std::size_t short_waits = 0;
+  /// stops at short_waits_to_become_hot.
+  std::size_t consecutive_short_waits = 0;
   /// True if the Client has released the lock without waiting, and has not read the reply yet. That
   /// release may be about to wake a waiter.
   bool has_unconfirmed_release = false;
 
-  /// Returns whether the lock is hot: the last short_waits_when_hot waits were all short. The next
-  /// wait then asks for the full lease instead of a claim.
-  [[nodiscard]] bool is_hot() const noexcept { return short_waits == short_waits_when_hot; }
+  /// Returns whether the lock is hot: the last short_waits_to_become_hot waits were all short. The
+  /// next wait then asks for the full lease instead of a claim.
+  [[nodiscard]] bool is_hot() const noexcept {
+    return consecutive_short_waits == short_waits_to_become_hot;
+  }
 
   /// Records a finished wait. `was_short` is true if it took less than timing::short_wait. A short
-  /// wait increments short_waits, up to short_waits_when_hot. A long wait resets it to 0.
+  /// wait increments consecutive_short_waits, up to short_waits_to_become_hot. A long wait resets
+  /// it to 0.
   void record_wait(bool was_short) noexcept {
     if (!was_short) {
-      short_waits = 0;
+      consecutive_short_waits = 0;
     } else if (!is_hot()) {
-      ++short_waits;
+      ++consecutive_short_waits;
     }
   }
 };
@@ -46,43 +49,47 @@ class ContentionTable {
  public:
   /// Returns what was stored for the lock, or no contention if nothing is known.
   [[nodiscard]] Contention find(std::size_t hash) const noexcept {
-    const auto entry = entries_[hash % size].load(std::memory_order_relaxed);
-    const bool is_marked = release_marks_[hash % size].load(std::memory_order_relaxed) == hash;
-    if ((entry & ~value_mask) != (hash & ~value_mask)) return {false, 0, is_marked};
-    return {(entry & 1U) != 0, (entry & value_mask) >> 1U, is_marked};
+    const auto entry = entries_[hash % entry_count].load(std::memory_order_relaxed);
+    const bool is_marked =
+        unconfirmed_release_marks_[hash % entry_count].load(std::memory_order_relaxed) == hash;
+    if ((entry & ~contention_bits_mask) != (hash & ~contention_bits_mask))
+      return {false, 0, is_marked};
+    return {(entry & 1U) != 0, (entry & contention_bits_mask) >> 1U, is_marked};
   }
 
-  /// Stores `was_held` and `short_waits` for the lock whose key has this hash. May replace the
-  /// entry of another lock.
+  /// Stores `was_held` and `consecutive_short_waits` for the lock whose key has this hash. May
+  /// replace the entry of another lock.
   void store(std::size_t hash, Contention contention) noexcept {
     // A lock without contention writes nothing, and so evicts nothing.
     const auto value = pack(contention);
     if (value == pack(find(hash))) return;
-    entries_[hash % size].store((hash & ~value_mask) | value, std::memory_order_relaxed);
+    entries_[hash % entry_count].store((hash & ~contention_bits_mask) | value,
+                                       std::memory_order_relaxed);
   }
 
   /// Makes find() report an unconfirmed release of the lock, until the caller sets the returned
   /// mark to 0. May replace the mark of another lock.
-  [[nodiscard]] std::atomic<std::size_t>& mark_release(std::size_t hash) noexcept {
-    auto& mark = release_marks_[hash % size];
+  [[nodiscard]] std::atomic<std::size_t>& mark_unconfirmed_release(std::size_t hash) noexcept {
+    auto& mark = unconfirmed_release_marks_[hash % entry_count];
     mark.store(hash, std::memory_order_relaxed);
     return mark;
   }
 
  private:
-  static constexpr std::size_t size = 256;
+  static constexpr std::size_t entry_count = 256;
   /// The bits of an entry that hold the Contention. The others are those of the hash.
-  static constexpr std::size_t value_mask = 7;
+  static constexpr std::size_t contention_bits_mask = 7;
 
-  /// Packs `contention` into the bits of value_mask: was_held in bit 0, and short_waits above it.
+  /// Packs `contention` into the bits of contention_bits_mask: was_held in bit 0, and
+  /// consecutive_short_waits above it.
   [[nodiscard]] static std::size_t pack(Contention contention) noexcept {
-    return contention.short_waits << 1U | (contention.was_held ? 1U : 0U);
+    return contention.consecutive_short_waits << 1U | (contention.was_held ? 1U : 0U);
   }
 
-  std::array<std::atomic<std::size_t>, size> entries_{};
+  std::array<std::atomic<std::size_t>, entry_count> entries_{};
   /// The hashes of locks with an unconfirmed release, or 0. They are kept apart from entries_, so
   /// that the releases of uncontended locks evict no contended lock.
-  std::array<std::atomic<std::size_t>, size> release_marks_{};
+  std::array<std::atomic<std::size_t>, entry_count> unconfirmed_release_marks_{};
 };
 
 }  // namespace redis_lock::detail

@@ -91,8 +91,8 @@ class MasterVotes {
       if (find(voters_, server) != voters_.end()) continue;
       const auto known = find(earlier, server);
       auto& voter = voters_.emplace_back(known == earlier.end() ? Voter{server} : *known);
-      voter.has_responded = false;
-      voter.is_configured = is_among(server, configured_nodes_);
+      voter.has_finished_this_round = false;
+      voter.is_named_in_endpoint = is_among(server, configured_nodes_);
       if (is_cluster()) voter.report.reset();
     }
   }
@@ -103,7 +103,8 @@ class MasterVotes {
         max_queries_in_flight)
       return std::nullopt;
     for (auto& voter : voters_) {
-      if (!voter.has_responded && !std::exchange(voter.is_being_queried, true)) return voter.server;
+      if (!voter.has_finished_this_round && !std::exchange(voter.is_being_queried, true))
+        return voter.server;
     }
     return std::nullopt;
   }
@@ -116,13 +117,13 @@ class MasterVotes {
       const bool is_identifiable =
           &other != &*voter && other.report && report && !report->reporter_id.empty();
       if (!is_identifiable || other.report->reporter_id != report->reporter_id) continue;
-      other.is_configured = other.is_configured || voter->is_configured;
+      other.is_named_in_endpoint = other.is_named_in_endpoint || voter->is_named_in_endpoint;
       voters_.erase(voter);
       return;
     }
     voter->is_being_queried = false;
-    voter->has_responded = true;
-    voter->has_failed = !report;
+    voter->has_finished_this_round = true;
+    voter->last_query_failed = !report;
     voter->report = std::move(report);
   }
 
@@ -133,9 +134,10 @@ class MasterVotes {
   /// * A majority has replied, and the best report has enough votes or a later epoch than all
   ///   others.
   [[nodiscard]] bool is_decided(const MasterReport& known, bool master_works) const {
-    if (count_voters([](const Voter& each) { return !each.has_responded; }) == 0) return true;
-    const auto awaited =
-        count_voters([](const Voter& each) { return !each.has_responded && !each.has_failed; });
+    if (count_voters([](const Voter& each) { return !each.has_finished_this_round; }) == 0)
+      return true;
+    const auto awaited = count_voters(
+        [](const Voter& each) { return !each.has_finished_this_round && !each.last_query_failed; });
     const auto all = ranked_candidates(known.map);
     if (awaited == 0 && all.size() == 1) {
       const auto& map = all.front().report->map;
@@ -169,7 +171,7 @@ class MasterVotes {
       // rebuilt. Then follow the majority of the nodes that the user has named.
       const auto is_good = [&](const Candidate& each) {
         return each.votes >= votes_needed() || known.map.owned_slot_count() == 0 ||
-               (is_gone ? most_configured_nodes_report(each.report->map)
+               (is_gone ? is_reported_by_most_configured_nodes(each.report->map)
                         : is_known(each) &&
                               each.report->map.owned_slot_count() >= known.map.owned_slot_count());
       };
@@ -200,10 +202,10 @@ class MasterVotes {
     /// True while a query is in flight, which may be one from an earlier round.
     bool is_being_queried = false;
     /// True if the server has replied or failed since the current round began.
-    bool has_responded = false;
-    bool is_configured = false;
+    bool has_finished_this_round = false;
+    bool is_named_in_endpoint = false;
     /// True if the latest finished query to this server has failed.
-    bool has_failed = false;
+    bool last_query_failed = false;
     std::optional<MasterReport> report{};
   };
   /// A slot map that one or more voters have reported.
@@ -225,10 +227,10 @@ class MasterVotes {
   /// Returns true if the voters are cluster nodes, and false if they are sentinels.
   [[nodiscard]] bool is_cluster() const noexcept { return !configured_nodes_.empty(); }
   /// Returns whether more than half of the servers that the user has named report `map`.
-  [[nodiscard]] bool most_configured_nodes_report(const SlotMap& map) const {
+  [[nodiscard]] bool is_reported_by_most_configured_nodes(const SlotMap& map) const {
     std::ptrdiff_t balance = 0;
     for (const auto& each : voters_) {
-      if (each.is_configured) balance += each.report && each.report->map == map ? 1 : -1;
+      if (each.is_named_in_endpoint) balance += each.report && each.report->map == map ? 1 : -1;
     }
     return balance > 0;
   }
@@ -240,8 +242,9 @@ class MasterVotes {
   /// Returns whether enough discovery servers have sent reports in this round, whether or not they
   /// agree. Enough is more than half of the known servers, or max_votes_needed if that is fewer.
   [[nodiscard]] bool has_enough_reports() const {
-    return count_voters([](const Voter& each) { return each.has_responded && each.report; }) >=
-           votes_needed();
+    return count_voters([](const Voter& each) {
+             return each.has_finished_this_round && each.report;
+           }) >= votes_needed();
   }
 
   /// Returns the distinct reports, the best first. They are ranked by epoch, then by votes, then by
@@ -303,13 +306,13 @@ class IdentityCheck {
     const auto& reply = replies.front();
     next_commands_.clear();
     if (is_transient_error(reply)) throw failure_of(reply);
-    if (expected_id_.empty()) return expect_master(reply);
+    if (expected_id_.empty()) return throw_unless_master(reply);
     // If the ACL forbids CLUSTER MYID, or the server is too old for it, use CLUSTER SLOTS.
     if (reply.is_error() && !std::exchange(myid_was_refused_, true)) {
       next_commands_.add({"CLUSTER", "SLOTS"});
       return;
     }
-    const auto id = myid_was_refused_ ? node_id_in(reply) : reply.text;
+    const auto id = myid_was_refused_ ? own_node_id_in(reply) : reply.text;
     if (id == expected_id_) return;
     throw Failure{errc::connection_failed, "another server has this address now",
                   Failure::Kind::transient};
@@ -325,7 +328,7 @@ class IdentityCheck {
 
   /// Throws unless the reply to ROLE is that of a master. Redis Software and Redis Cloud do not
   /// have ROLE, so there the sentinel is trusted.
-  static void expect_master(const Reply& role) {
+  static void throw_unless_master(const Reply& role) {
     if (role.is_error("ERR unknown command")) return;
     expect_reply(role, !role.elements.empty(), "ROLE");
     if (role.elements.front().text != "master") {
@@ -335,7 +338,7 @@ class IdentityCheck {
   }
   /// Returns the id that the server lists for its own address in CLUSTER SLOTS. Returns an empty
   /// string if that address is not listed, or if `slots` is an error, as it is outside a cluster.
-  [[nodiscard]] std::string node_id_in(const Reply& slots) const {
+  [[nodiscard]] std::string own_node_id_in(const Reply& slots) const {
     return slots.is_error() ? std::string{} : SlotMap{slots, address_}.id_of(address_);
   }
 

@@ -28,10 +28,10 @@ enum class ErrorClass {
   credentials
 };
 
-/// The ErrorClass for error replies that begin with `words`. The table covers Redis 2.6 to 8.4,
-/// Valkey 7.2 to 9.1 and their Sentinels. An error that is not listed is final.
+/// The ErrorClass for error replies that begin with `leading_words`. The table covers Redis 2.6 to
+/// 8.4, Valkey 7.2 to 9.1 and their Sentinels. An error that is not listed is final.
 struct KnownError {
-  std::string_view words;
+  std::string_view leading_words;
   ErrorClass error_class;
 };
 

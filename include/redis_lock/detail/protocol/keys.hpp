@@ -43,7 +43,8 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
 
 /// Returns `keys` with the endpoint's namespace before each key. Empty keys stay empty.
 [[nodiscard]] inline Keys in_namespace(const Endpoint& endpoint, Keys keys) {
-  for (auto* key : {&keys.lock, &keys.signal, &keys.fence, &keys.peer_key, &keys.drained}) {
+  for (auto* key : {&keys.lock, &keys.signal, &keys.fence, &keys.opposite_holders_key,
+                    &keys.readers_gone_signal}) {
     if (!key->empty()) *key = in_namespace(endpoint, std::move(*key));
   }
   return keys;

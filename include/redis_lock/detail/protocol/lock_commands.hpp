@@ -36,20 +36,20 @@ struct Keys {
   std::string fence{};
   Kind kind = Kind::lock;
   /// For a write lock, the set of readers. For a read lock, the writer gate. Otherwise empty.
-  std::string peer_key{};
+  std::string opposite_holders_key{};
   /// For a SharedLock, the list on which a writer that has closed the writer gate waits. The last
   /// reader pushes an element when it releases.
-  std::string drained{};
+  std::string readers_gone_signal{};
   /// For a read lock or a permit, the largest number of ids in the set, as decimal text. Not a key.
   std::string capacity{};
 
   /// Returns whether the holders of this kind are kept in a sorted set: true for a read lock or a
   /// permit.
-  [[nodiscard]] static constexpr bool is_set(Kind kind) noexcept {
+  [[nodiscard]] static constexpr bool uses_sorted_set(Kind kind) noexcept {
     return kind == Kind::reading || kind == Kind::permit;
   }
   /// Returns whether `lock` names a sorted set, as it does for a read lock or a permit.
-  [[nodiscard]] bool is_set() const noexcept { return is_set(kind); }
+  [[nodiscard]] bool uses_sorted_set() const noexcept { return uses_sorted_set(kind); }
 };
 
 /// A value that is computed under a lock, as by Cache. A wait for that lock also ends when the
@@ -114,10 +114,11 @@ enum class ScriptResult {
 [[nodiscard]] inline ScriptCall release_call(const Keys& keys, std::string_view id,
                                              std::string_view signal_expire,
                                              std::string_view kept_for = {}) {
-  const auto& [lock, signal, fence, kind, peer_key, drained, capacity] = keys;
+  const auto& [lock, signal, fence, kind, opposite_holders_key, drained, capacity] = keys;
   const auto& woken = kind == Keys::Kind::reading ? drained : signal;
-  if (keys.is_set())
-    return {&set_release_script, {lock, woken, peer_key}, {id, signal_expire, kept_for}};
+  if (keys.uses_sorted_set())
+    return {
+        &set_release_script, {lock, woken, opposite_holders_key}, {id, signal_expire, kept_for}};
   if (kept_for.empty()) return {&release_script, {lock, signal}, {id, signal_expire}};
   return {&release_quietly_script, {lock}, {id, kept_for}};
 }
@@ -143,7 +144,7 @@ inline void add_silent_release(Commands& commands, const Keys& keys, std::string
 /// a permit, `expire` must not be empty.
 [[nodiscard]] inline ScriptCall extend_call(const Keys& keys, std::string_view id,
                                             std::string_view expire) {
-  return {keys.is_set() ? &set_extend_script : &extend_script, {keys.lock}, {id, expire}};
+  return {keys.uses_sorted_set() ? &set_extend_script : &extend_script, {keys.lock}, {id, expire}};
 }
 
 /// Sets the lease of the lock to `expire` milliseconds from now, if it is held under `id`. Blocks,
@@ -159,15 +160,17 @@ template <class Link>
 /// `signal_expire` is the lifetime in milliseconds of a signal that wakes a waiter.
 [[nodiscard]] inline ScriptCall reset_call(const Keys& keys, std::string_view signal_expire,
                                            std::optional<std::string_view> holder = {}) {
-  const auto& [lock, signal, fence, kind, peer_key, drained, capacity] = keys;
+  const auto& [lock, signal, fence, kind, opposite_holders_key, drained, capacity] = keys;
   if (holder) {
     const auto release = release_call(keys, *holder, signal_expire);
-    return {
-        &reset_holder_script, release.keys, {*holder, signal_expire, keys.is_set() ? "set" : ""}};
+    return {&reset_holder_script,
+            release.keys,
+            {*holder, signal_expire, keys.uses_sorted_set() ? "set" : ""}};
   }
   if (kind == Keys::Kind::lock) return {&reset_script, {lock, signal}, {signal_expire}};
-  if (keys.is_set()) return {&reset_set_script, {lock, signal, peer_key, drained}, {signal_expire}};
-  return {&reset_set_script, {peer_key, signal, lock, drained}, {signal_expire}};
+  if (keys.uses_sorted_set())
+    return {&reset_set_script, {lock, signal, opposite_holders_key, drained}, {signal_expire}};
+  return {&reset_set_script, {opposite_holders_key, signal, lock, drained}, {signal_expire}};
 }
 
 /// Frees the lock in Redis, whoever holds it, and wakes waiters. If `holder` is given, frees only
@@ -243,7 +246,7 @@ inline constexpr KeptReply idempotent_script{};
   words.insert(words.end(), arguments.begin(), arguments.end());
   if (kept) words.push_back(kept->expire);
   words.push_back(id);
-  return std::move(Commands{}.add(words.data(), words.size()).expect_data());
+  return std::move(Commands{}.add(words.data(), words.size()).allow_large_replies());
 }
 
 /// Sends a command from guarded_call(), and returns the script's reply. If the id does not hold the

@@ -18,7 +18,7 @@ class MonitoredWait {
   virtual void end() noexcept = 0;
   /// Returns the time until which the waiter may stay blocked before it calls this function again.
   /// If that time is not later than `now`, the waiter must abort its BLPOP.
-  [[nodiscard]] virtual Time trusted_until(Time now) const noexcept = 0;
+  [[nodiscard]] virtual Time may_stay_blocked_until(Time now) const noexcept = 0;
 
  protected:
   ~MonitoredWait() = default;

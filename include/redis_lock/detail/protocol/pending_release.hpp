@@ -57,12 +57,14 @@ class PendingRelease : Pinned {
     ended
   };
 
-  /// Creates the release of the id in `target`, and sends nothing. `needed_until` is the time by
-  /// which the lease has certainly expired. `is_doubtful` is true if the lock may already be free,
-  /// or if the attempt to acquire it may still run.
-  PendingRelease(std::shared_ptr<const ReleaseTarget> target, Time needed_until,
+  /// Creates the release of the id in `target`, and sends nothing. `lease_expired_by` is the time
+  /// by which the lease has certainly expired. `is_doubtful` is true if the lock may already be
+  /// free, or if the attempt to acquire it may still run.
+  PendingRelease(std::shared_ptr<const ReleaseTarget> target, Time lease_expired_by,
                  bool is_doubtful = true)
-      : target_(std::move(target)), needed_until_(needed_until), may_have_run_(is_doubtful) {}
+      : target_(std::move(target)),
+        lease_expired_by_(lease_expired_by),
+        may_be_released_already_(is_doubtful) {}
   virtual ~PendingRelease() = default;
 
   /// Returns an entry that releases nothing, and only wakes the first waiter if the lock is free.
@@ -70,7 +72,7 @@ class PendingRelease : Pinned {
   [[nodiscard]] static std::unique_ptr<PendingRelease> wake_only(
       std::shared_ptr<const ReleaseTarget> target) {
     auto release = std::make_unique<PendingRelease>(std::move(target), Time::clock::now());
-    release->form_ = Form::wake;
+    release->command_form_ = CommandForm::wake;
     return release;
   }
 
@@ -79,18 +81,18 @@ class PendingRelease : Pinned {
   [[nodiscard]] const std::string& key() const noexcept { return target_->keys->lock; }
 
   /// Returns the time by which the lease has certainly expired, so that no release is needed.
-  [[nodiscard]] Time needed_until() const noexcept { return needed_until_; }
+  [[nodiscard]] Time lease_expired_by() const noexcept { return lease_expired_by_; }
   /// Returns whether the result of this release is reported to the application. The base version
   /// returns false.
-  [[nodiscard]] virtual bool is_reported() const noexcept { return false; }
+  [[nodiscard]] virtual bool reports_result_to_user() const noexcept { return false; }
   /// Returns whether the latest script_call() may find the lock free because an earlier one has
   /// already run, or because the release was doubtful from the start.
-  [[nodiscard]] bool is_repeated() const noexcept { return is_repeated_; }
+  [[nodiscard]] bool may_be_repeat_send() const noexcept { return may_be_repeat_send_; }
 
   /// Returns the script call to send now, with the remaining min_hold, and records that the release
   /// may have run. The result is valid until the next script_call().
   [[nodiscard]] ScriptCall script_call() {
-    is_repeated_ = std::exchange(may_have_run_, true);
+    may_be_repeat_send_ = std::exchange(may_be_released_already_, true);
     min_hold_left_.clear();
     if (target_->min_hold_until != Time::min()) {
       const auto left = time_until(target_->min_hold_until, Time::clock::now());
@@ -111,10 +113,11 @@ class PendingRelease : Pinned {
   void add_to(Commands& commands, SendScript how = SendScript::by_digest) {
     const auto& [keys, id, signal_expire, min_hold_until] = *target_;
     const auto add = [&](const ScriptCall& script) { add_call(commands, script, how); };
-    if (form_ == Form::atomic_script) return add(script_call());
-    if (form_ == Form::wake) return add(probe_call(*keys, ProbeMode::wake_first, signal_expire));
-    const bool has_split_keys = form_ == Form::split_keys;
-    if (has_split_keys && !keys->is_set()) {
+    if (command_form_ == CommandForm::atomic_script) return add(script_call());
+    if (command_form_ == CommandForm::wake)
+      return add(probe_call(*keys, ProbeMode::wake_first, signal_expire));
+    const bool has_split_keys = command_form_ == CommandForm::split_keys;
+    if (has_split_keys && !keys->uses_sorted_set()) {
       add({&release_quietly_script, {keys->lock}, {id, min_hold_left_}});
     } else if (has_split_keys && min_hold_left_.empty()) {
       commands.add({"ZREM", keys->lock, id});
@@ -122,35 +125,36 @@ class PendingRelease : Pinned {
       add(extend_call(*keys, id, min_hold_left_));
     }
     const bool is_for_writer = has_split_keys && keys->kind == Keys::Kind::reading;
-    add_signal(commands, is_for_writer ? keys->drained : keys->signal, signal_expire,
-               keeps_one_signal());
+    add_signal(commands, is_for_writer ? keys->readers_gone_signal : keys->signal, signal_expire,
+               replaces_old_signals());
   }
   /// Returns the number of replies to the commands from add_to(). Only the first reply matters.
   [[nodiscard]] std::size_t reply_count() const noexcept {
-    if (form_ == Form::atomic_script || form_ == Form::wake) return 1;
-    return (form_ == Form::split_keys ? 1U : 0U) + (keeps_one_signal() ? 3U : 2U);
+    if (command_form_ == CommandForm::atomic_script || command_form_ == CommandForm::wake) return 1;
+    return (command_form_ == CommandForm::split_keys ? 1U : 0U) +
+           (replaces_old_signals() ? 3U : 2U);
   }
   /// Handles the first reply to the commands from add_to(). Returns true if `reply` is now the
   /// result of the release, in the numbers of release_script. Returns false if the release has
   /// switched to a fallback form: call add_to() again, and send the new commands.
-  [[nodiscard]] bool accept_as_result(Reply& reply) {
-    switch (form_) {
-      case Form::atomic_script:
-        if (shows_split_keys(reply)) form_ = Form::split_keys;
-        return form_ == Form::atomic_script;
-      case Form::split_keys:
-        if (target_->keys->is_set() && min_hold_left_.empty()) {
+  [[nodiscard]] bool accept_reply_or_fall_back(Reply& reply) {
+    switch (command_form_) {
+      case CommandForm::atomic_script:
+        if (shows_split_keys(reply)) command_form_ = CommandForm::split_keys;
+        return command_form_ == CommandForm::atomic_script;
+      case CommandForm::split_keys:
+        if (target_->keys->uses_sorted_set() && min_hold_left_.empty()) {
           // ZREM replies with the number of ids that it has removed.
           const auto result = reply.integer == 1 ? ScriptResult::ok : ScriptResult::gone;
           reply.integer = static_cast<long long>(result);
         }
-        form_ = Form::atomic_script;
+        command_form_ = CommandForm::atomic_script;
         return true;
-      case Form::wake:
+      case CommandForm::wake:
         if (!reply.is_error()) break;
-        form_ = Form::signal;  // needs no script, and one key only
+        command_form_ = CommandForm::signal;  // needs no script, and one key only
         return false;
-      case Form::signal: break;
+      case CommandForm::signal: break;
     }
     reply = {Reply::Kind::integer};
     return true;
@@ -166,7 +170,7 @@ class PendingRelease : Pinned {
       auto replies = link.exchange(commands);
       auto reply = std::move(replies.front());
       link.recycle_reply_buffer(std::move(replies));
-      if (accept_as_result(reply)) return reply;
+      if (accept_reply_or_fall_back(reply)) return reply;
     }
   }
 
@@ -175,18 +179,19 @@ class PendingRelease : Pinned {
   /// lock, the result is `ok` whatever Redis replies.
   template <class Link>
   [[nodiscard]] ScriptResult send_for_result(Link& link, Commands& commands) {
-    const bool in_doubt = std::exchange(has_unanswered_run_, true);
+    const bool in_doubt = std::exchange(has_send_without_reply_, true);
     try {
       const auto result = script_result_of(send(link, commands), "the release script");
       return in_doubt ? ScriptResult::ok : result;
     } catch (const Failure& failure) {
-      if (failure.code() == errc::server_error) has_unanswered_run_ = in_doubt;  // it was refused
+      if (failure.code() == errc::server_error)
+        has_send_without_reply_ = in_doubt;  // it was refused
       throw;
     }
   }
 
-  /// Handles the result of the release, and returns what to do next. Calls on_result() or
-  /// on_failure() if the release is finished.
+  /// Handles the result of the release, and returns what to do next. Calls on_release_confirmed()
+  /// or on_failure() if the release is finished.
   ///
   /// `is_repeated` is true if the release was sent on another connection than the first time. If
   /// the id then holds nothing, either the first release has run, or the attempt is delayed and may
@@ -199,8 +204,8 @@ class PendingRelease : Pinned {
         return Outcome::refused;
       const auto result = script_result_of(reply, "the release script");
       const bool is_doubtful = is_repeated && result != ScriptResult::ok;
-      if (is_doubtful && !std::exchange(found_id_absent_, true)) return Outcome::again;
-      on_result(is_repeated ? ScriptResult::ok : result);
+      if (is_doubtful && !std::exchange(resend_found_id_absent_, true)) return Outcome::again;
+      on_release_confirmed(is_repeated ? ScriptResult::ok : result);
     } catch (const Failure& failure) {
       on_failure(failure);
       if (is_write_suspension(failure.what())) return Outcome::refused;
@@ -216,9 +221,9 @@ class PendingRelease : Pinned {
 
   /// The time from which a transient failure is reported. `never` if no report is wanted, or if one
   /// was already made.
-  Time report_at = never;
+  Time report_failure_from = never;
   /// The time at which the release is resent, while it waits in a ReleaseQueue.
-  Time next_attempt = Time::min();
+  Time next_resend_at = Time::min();
   /// The back-off between further attempts.
   Backoff backoff{milliseconds{100}, milliseconds{1000}};
   /// The next entry of the ReleaseList that holds this release, or null.
@@ -228,7 +233,7 @@ class PendingRelease : Pinned {
   /// Called when Redis has confirmed the release. The result is `ok` if the id held the lock until
   /// then, or if an earlier send may have released it. Otherwise it tells why the id held nothing.
   /// The base version does nothing.
-  virtual void on_result(ScriptResult) noexcept {}
+  virtual void on_release_confirmed(ScriptResult) noexcept {}
 
  private:
   /// How the entry is sent. In the order of the values:
@@ -236,11 +241,11 @@ class PendingRelease : Pinned {
   /// * as a release of the lock's key followed by a signal, during a slot migration;
   /// * as a probe that wakes the first waiter if the lock is free;
   /// * as a plain signal, if that probe was refused.
-  enum class Form : unsigned char { atomic_script, split_keys, wake, signal };
+  enum class CommandForm : unsigned char { atomic_script, split_keys, wake, signal };
   /// Returns false if the lock to be released is a permit of a Semaphore, and true otherwise. The
   /// signal list of a Semaphore keeps one signal for each released permit. The signal list of any
   /// other lock keeps at most one signal. Does no I/O.
-  [[nodiscard]] bool keeps_one_signal() const noexcept {
+  [[nodiscard]] bool replaces_old_signals() const noexcept {
     return target_->keys->kind != Keys::Kind::permit;
   }
 
@@ -251,18 +256,19 @@ class PendingRelease : Pinned {
   }
 
   const std::shared_ptr<const ReleaseTarget> target_;
-  const Time needed_until_;
-  /// may_have_run_ is true once the id may have been released. For is_repeated_, see is_repeated().
-  bool may_have_run_, is_repeated_ = false;
+  const Time lease_expired_by_;
+  /// may_be_released_already_ is true once the id may have been released. For may_be_repeat_send_,
+  /// see may_be_repeat_send().
+  bool may_be_released_already_, may_be_repeat_send_ = false;
   /// The remaining min_hold in milliseconds, as of the latest script_call(). Empty if there is
   /// none.
   std::string min_hold_left_;
   /// True once a call of send_for_result() has ended without a reply.
-  bool has_unanswered_run_ = false;
+  bool has_send_without_reply_ = false;
   /// True once a resent release has found that the id holds nothing.
-  bool found_id_absent_ = false;
+  bool resend_found_id_absent_ = false;
   /// The form that is sent next, or that was sent last.
-  Form form_ = Form::atomic_script;
+  CommandForm command_form_ = CommandForm::atomic_script;
 };
 
 using ReleasePtr = std::unique_ptr<PendingRelease>;
@@ -323,12 +329,12 @@ class ReleaseQueue {
   /// Returns whether no release is queued, due or not. Takes no mutex.
   [[nodiscard]] bool is_empty() const noexcept { return is_empty_; }
 
-  /// Adds releases, and makes them due immediately. Their failures are reported from `report_at`
-  /// on, or not at all if that is `never`.
-  void add(ReleaseList all, Time report_at) noexcept {
+  /// Adds releases, and makes them due immediately. Their failures are reported from
+  /// `report_failure_from` on, or not at all if that is `never`.
+  void add(ReleaseList all, Time report_failure_from) noexcept {
     for (auto* each = all.first(); each; each = each->next.get()) {
-      each->report_at = report_at;
-      each->next_attempt = Time::min();
+      each->report_failure_from = report_failure_from;
+      each->next_resend_at = Time::min();
     }
     put_back(std::move(all));
   }
@@ -336,61 +342,62 @@ class ReleaseQueue {
   void put_back(ReleaseList all) noexcept {
     {
       const std::lock_guard guard{mutex_};
-      waiting_.add(std::move(all));
-      is_empty_ = waiting_.first() == nullptr;
+      releases_.add(std::move(all));
+      is_empty_ = releases_.first() == nullptr;
     }
     if (on_added_ && !is_empty_) on_added_();
   }
 
   /// Removes and returns up to `most` releases that are due and that `fits(const PendingRelease&)`
-  /// accepts. Also destroys the releases whose needed_until() is more than longest_server_freeze
-  /// ago. They are kept for that long because a frozen server may still run the attempt when it
-  /// resumes.
+  /// accepts. Also destroys the releases whose lease_expired_by() is more than
+  /// longest_server_freeze ago. They are kept for that long because a frozen server may still run
+  /// the attempt when it resumes.
   template <class Fits>
   [[nodiscard]] ReleaseList take_due(Time now, std::size_t most, const Fits& fits) {
     // `over` is declared before the guard, because destroying a release may run callbacks, which
     // must not happen under the mutex.
     ReleaseList due, over;
     const std::lock_guard guard{mutex_};
-    ReleaseList all{std::move(waiting_)};
+    ReleaseList all{std::move(releases_)};
     while (auto release = all.take()) {
-      const bool is_over = release->needed_until() < now - longest_server_freeze;
-      const bool takes = !is_over && most > 0 && release->next_attempt <= now && fits(*release);
+      const bool is_over = release->lease_expired_by() < now - longest_server_freeze;
+      const bool takes = !is_over && most > 0 && release->next_resend_at <= now && fits(*release);
       if (takes) --most;
-      auto& others = is_over ? over : waiting_;
+      auto& others = is_over ? over : releases_;
       (takes ? due : others).add(std::move(release));
     }
-    is_empty_ = waiting_.first() == nullptr;
+    is_empty_ = releases_.first() == nullptr;
     return due;
   }
   /// Returns the key of the first release that is due and that `fits(const PendingRelease&)`
   /// accepts, or nothing if there is none.
   template <class Fits>
-  [[nodiscard]] std::optional<std::string> find_due(Time now, const Fits& fits) {
+  [[nodiscard]] std::optional<std::string> first_due_key(Time now, const Fits& fits) {
     const std::lock_guard guard{mutex_};
-    for (const auto* each = waiting_.first(); each; each = each->next.get()) {
-      if (each->next_attempt <= now && fits(*each)) return each->key();
+    for (const auto* each = releases_.first(); each; each = each->next.get()) {
+      if (each->next_resend_at <= now && fits(*each)) return each->key();
     }
     return std::nullopt;
   }
   /// Returns the earliest time at which a release is due, or `never` if the queue is empty.
-  [[nodiscard]] Time next_attempt() noexcept {
+  [[nodiscard]] Time next_resend_at() noexcept {
     const std::lock_guard guard{mutex_};
     auto next = never;
-    for (const auto* each = waiting_.first(); each; each = each->next.get())
-      next = std::min(next, each->next_attempt);
+    for (const auto* each = releases_.first(); each; each = each->next.get())
+      next = std::min(next, each->next_resend_at);
     return next;
   }
 
   /// Makes all releases due immediately. Those that still have a failure report pending will report
-  /// their next failure. Returns whether is_reported() is true for any release in the queue.
+  /// their next failure. Returns whether reports_result_to_user() is true for any release in the
+  /// queue.
   [[nodiscard]] bool make_all_due() noexcept {
     bool is_awaited = false;
     const std::lock_guard guard{mutex_};
-    for (auto* each = waiting_.first(); each; each = each->next.get()) {
-      each->next_attempt = Time::min();
-      if (each->report_at != never) each->report_at = Time::min();
-      is_awaited = is_awaited || each->is_reported();
+    for (auto* each = releases_.first(); each; each = each->next.get()) {
+      each->next_resend_at = Time::min();
+      if (each->report_failure_from != never) each->report_failure_from = Time::min();
+      is_awaited = is_awaited || each->reports_result_to_user();
     }
     return is_awaited;
   }
@@ -401,8 +408,8 @@ class ReleaseQueue {
   static constexpr std::chrono::minutes longest_server_freeze{10};
 
   const std::function<void()> on_added_;
-  std::mutex mutex_;  // guards waiting_
-  ReleaseList waiting_;
+  std::mutex mutex_;  // guards releases_
+  ReleaseList releases_;
   std::atomic<bool> is_empty_{true};
 };
 

@@ -25,12 +25,12 @@ enum class ProbeMode : unsigned char {
 
 /// Returns the keys to pass to probe_script, in the array of four that ScriptCall::keys takes. The
 /// first two entries are the key of the lock and the key of its signal list. The third is
-/// `keys.peer_key` for a read lock or a permit, and `value` otherwise. The fourth is always empty.
-/// Empty entries are not sent. `value` is the key of a Cache value whose arrival ends the waits for
-/// this lock (see AwaitedValue), or empty if there is no such value.
+/// `keys.opposite_holders_key` for a read lock or a permit, and `value` otherwise. The fourth is
+/// always empty. Empty entries are not sent. `value` is the key of a Cache value whose arrival ends
+/// the waits for this lock (see AwaitedValue), or empty if there is no such value.
 [[nodiscard]] inline std::array<std::string_view, 4> probe_keys(const Keys& keys,
                                                                 std::string_view value) {
-  return {keys.lock, keys.signal, keys.is_set() ? keys.peer_key : value};
+  return {keys.lock, keys.signal, keys.uses_sorted_set() ? keys.opposite_holders_key : value};
 }
 
 /// Returns the script call that reports the lock's state (see ProbeResult), and removes a stale

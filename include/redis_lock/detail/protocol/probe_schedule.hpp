@@ -32,11 +32,11 @@ namespace redis_lock::detail {
 /// has expired without a release, and the next one is about to expire too, a probe wakes all
 /// waiters while the lock is still held. The live waiters queue again, in any order. The others do
 /// not.
-class ProbeSchedule {
+class LockProbeSchedule {
  public:
   /// The delay of the probe that follows a wake-up or a failed probe. A routine probe may also be
   /// sent this much early, so that it shares a write with the probes of other locks.
-  static constexpr milliseconds follow_up_delay{300};
+  static constexpr milliseconds reprobe_delay{300};
   /// How long after the end of a lease the probe comes, so that Redis has expired the lease.
   static constexpr milliseconds expiry_margin{1};
   /// How long to leave a lock at the end of a min_hold to the Client that released it. That Client
@@ -51,77 +51,80 @@ class ProbeSchedule {
   static constexpr milliseconds shortest_queue_stall{3000};
 
   /// Creates a schedule whose first routine probe is due one probe interval after `now`.
-  explicit ProbeSchedule(Time now) : routine_probe_at_(now + timing::probe_interval) {}
+  explicit LockProbeSchedule(Time now) : routine_probe_at_(now + timing::probe_interval) {}
 
   /// Returns the time of the next probe.
-  [[nodiscard]] Time due() const noexcept {
-    return min_hold_has_ended_ ? Time::min()
-                               : std::min({routine_probe_at_, may_be_free_at_, purge_at_});
+  [[nodiscard]] Time next_probe_at() const noexcept {
+    return wake_after_min_hold_is_due_ ? Time::min()
+                                       : std::min({routine_probe_at_, may_be_free_at_, purge_at_});
   }
   /// Returns whether to probe the lock in a batch that is sent now.
   [[nodiscard]] bool is_due(Time now) const noexcept {
-    return due() <= now || routine_probe_at_ <= now + follow_up_delay;
+    return next_probe_at() <= now || routine_probe_at_ <= now + reprobe_delay;
   }
   /// Returns whether the next probe is needed even if this Client has no waiter.
-  [[nodiscard]] bool owes_wake_up() const noexcept { return min_hold_has_ended_; }
+  [[nodiscard]] bool must_wake_after_min_hold() const noexcept {
+    return wake_after_min_hold_is_due_;
+  }
   /// Returns the id whose lease a purge is planned for.
-  [[nodiscard]] const std::string& purge_target() const noexcept { return purge_target_; }
+  [[nodiscard]] const std::string& holder_to_purge() const noexcept { return holder_to_purge_; }
 
   /// Records a new waiter, which has seen that the holder's lease has `left`. Never postpones a
   /// probe, because other waiters rely on it. `uses_min_hold` is true if the waiter has that
   /// option, which the holder then presumably has too.
   void add_waiter(Time now, milliseconds left, bool uses_min_hold) noexcept {
-    uses_min_hold_ = uses_min_hold;
+    waiter_uses_min_hold_ = uses_min_hold;
     if (left != no_expiry)
       may_be_free_at_ = std::min(may_be_free_at_, after(now, left + expiry_margin));
   }
   /// Makes a wake-up due immediately, because a min_hold of this Client has ended.
-  void end_min_hold() noexcept { min_hold_has_ended_ = true; }
+  void on_min_hold_ended() noexcept { wake_after_min_hold_is_due_ = true; }
 
   /// Starts a probe, and returns its mode. `requeued_at` is the time at which this Client's first
   /// waiter queued again, or Time::min() if that waiter is still in its first BLPOP.
   [[nodiscard]] ProbeMode start_probe(Time now, Time requeued_at) noexcept {
     const bool purges = purge_at_ <= now;
     if (purges) purge_at_ = never;
-    has_purged_ = has_purged_ || purges;
-    if (std::exchange(min_hold_has_ended_, false) || was_free_) return ProbeMode::wake_first;
+    has_purged_for_holder_ = has_purged_for_holder_ || purges;
+    if (std::exchange(wake_after_min_hold_is_due_, false) || last_probe_found_free_)
+      return ProbeMode::wake_first;
     // If our first waiter queued again within the purge window, another Client has purged already.
-    return purges && requeued_at < lease_end_ - timing::purge_window ? ProbeMode::purge
-                                                                     : ProbeMode::inspect;
+    return purges && requeued_at < holder_lease_end_ - timing::purge_window ? ProbeMode::purge
+                                                                            : ProbeMode::inspect;
   }
 
   /// Plans the next probe from the result of one that was sent at `sent`. `random` is any number
   /// that differs between Clients.
-  void on_result(const ProbeResult& result, Time sent, Time now, std::uint64_t random) {
+  void on_probe_result(const ProbeResult& result, Time sent, Time now, std::uint64_t random) {
     routine_probe_at_ = now + timing::probe_interval;
     may_be_free_at_ = purge_at_ = never;
     const bool is_free = result.state == ProbeResult::State::free;
     const bool wakes_more =
         result.state == ProbeResult::State::partly_signalled && !result.queue_was_empty;
-    was_free_ = is_free || wakes_more;
-    if (shows_expiry(result, now)) record_expiry(now);
-    lease_end_ = never;
+    last_probe_found_free_ = is_free || wakes_more;
+    if (shows_unreleased_expiry(result, now)) record_expiry(now);
+    holder_lease_end_ = never;
     if (wakes_more) {
       may_be_free_at_ = now;
     } else if (is_free) {
-      may_be_free_at_ = now + (uses_min_hold_ ? min_hold_wake_delay : expiry_margin) +
+      may_be_free_at_ = now + (waiter_uses_min_hold_ ? min_hold_wake_delay : expiry_margin) +
                         random_fraction_of(wake_jitter, random);
     } else if (result.state != ProbeResult::State::held) {
-      may_be_free_at_ = now + follow_up_delay;
+      may_be_free_at_ = now + reprobe_delay;
     } else if (result.lease_left >= milliseconds::zero()) {
       const bool is_released = is_placeholder(result.holder);
       may_be_free_at_ = after(now, result.lease_left + expiry_margin +
                                        (is_released ? min_hold_wake_delay : milliseconds::zero()));
       // Counting from `sent` allows for the time that a probe takes to reach the server: a probe
-      // that is sent at lease_end_ arrives as the lease ends.
-      lease_end_ = after(sent, result.lease_left);
+      // that is sent at holder_lease_end_ arrives as the lease ends.
+      holder_lease_end_ = after(sent, result.lease_left);
       if (!is_released && result.lease_left <= timing::claim) plan_purge(result, now, random);
     }
   }
 
   /// Plans the next probe after one that has failed.
-  void on_failure(Time now) noexcept {
-    routine_probe_at_ = now + follow_up_delay;
+  void on_probe_failed(Time now) noexcept {
+    routine_probe_at_ = now + reprobe_delay;
     may_be_free_at_ = never;
   }
 
@@ -129,9 +132,9 @@ class ProbeSchedule {
   /// Returns whether the previous lease seems to have ended without a release. Another Client may
   /// have woken the next waiter already: then that waiter's claim has only just begun. A false
   /// alarm is harmless, because the script only purges a lease that is really about to expire.
-  [[nodiscard]] bool shows_expiry(const ProbeResult& result, Time now) const noexcept {
+  [[nodiscard]] bool shows_unreleased_expiry(const ProbeResult& result, Time now) const noexcept {
     if (result.state != ProbeResult::State::held) return true;
-    return lease_end_ <= now && result.lease_left <= timing::claim &&
+    return holder_lease_end_ <= now && result.lease_left <= timing::claim &&
            result.lease_left > timing::claim - timing::purge_window;
   }
 
@@ -139,7 +142,7 @@ class ProbeSchedule {
   /// The permits of a Semaphore may expire one after another. If each expiry replaced the previous
   /// one, no claim would end long enough after the latest expiry to be purged.
   void record_expiry(Time now) noexcept {
-    if (expired_at_ < now - 2 * timing::claim) expired_at_ = now;
+    if (unreleased_expiry_at_ < now - 2 * timing::claim) unreleased_expiry_at_ = now;
   }
 
   /// Plans a purge if the lease may be a claim that was granted since the recorded expiry. Each
@@ -153,15 +156,16 @@ class ProbeSchedule {
   /// that ends first, so the short lease of a live holder can hide a claim until its last moments.
   void plan_purge(const ProbeResult& result, Time now, std::uint64_t random) {
     const bool is_found_late =
-        result.holder != purge_target_ && result.lease_left <= timing::purge_window;
+        result.holder != holder_to_purge_ && result.lease_left <= timing::purge_window;
     if (is_found_late && !result.has_several_holders()) return;
     const bool follows_expiry =
-        lease_end_ > expired_at_ + shortest_queue_stall - timing::purge_window &&
-        lease_end_ < expired_at_ + 2 * timing::claim + timing::purge_window;
-    const auto window_opens = lease_end_ - timing::purge_window;
-    has_purged_ = has_purged_ && result.holder == purge_target_ && now >= window_opens;
-    if (!follows_expiry || has_purged_) return;
-    purge_target_ = result.holder;
+        holder_lease_end_ > unreleased_expiry_at_ + shortest_queue_stall - timing::purge_window &&
+        holder_lease_end_ < unreleased_expiry_at_ + 2 * timing::claim + timing::purge_window;
+    const auto window_opens = holder_lease_end_ - timing::purge_window;
+    has_purged_for_holder_ =
+        has_purged_for_holder_ && result.holder == holder_to_purge_ && now >= window_opens;
+    if (!follows_expiry || has_purged_for_holder_) return;
+    holder_to_purge_ = result.holder;
     purge_at_ = window_opens + timing::purge_window / 6 +
                 random_fraction_of(timing::purge_window / 2, random);
   }
@@ -179,20 +183,20 @@ class ProbeSchedule {
   /// The time of the planned purge, or `never` if none is planned.
   Time purge_at_ = never;
   /// The end of the lease that the latest probe found, or `never` if it found none that expires.
-  Time lease_end_ = never;
+  Time holder_lease_end_ = never;
   /// The time at which a lease was seen to end without a release, or Time::min() if none was.
-  Time expired_at_ = Time::min();
+  Time unreleased_expiry_at_ = Time::min();
   /// The id whose lease the latest purge was planned for.
-  std::string purge_target_;
-  /// True once the purge for the lease of purge_target_ has become due.
-  bool has_purged_ = false;
+  std::string holder_to_purge_;
+  /// True once the purge for the lease of holder_to_purge_ has become due.
+  bool has_purged_for_holder_ = false;
   /// True if the latest probe found the lock or some permits free, and woke no waiter for them.
-  bool was_free_ = false;
+  bool last_probe_found_free_ = false;
   /// True if the latest waiter has Options::min_hold.
-  bool uses_min_hold_ = false;
+  bool waiter_uses_min_hold_ = false;
   /// True if a min_hold of this Client has ended, and the probe that wakes a waiter is not sent
   /// yet.
-  bool min_hold_has_ended_ = false;
+  bool wake_after_min_hold_is_due_ = false;
 };
 
 }  // namespace redis_lock::detail

@@ -133,23 +133,25 @@ class SlotMap {
  public:
   SlotMap() = default;
   /// Creates a map in which one server owns all slots.
-  explicit SlotMap(const Address& server) : owners_(1, 0), servers_{{server, {}}} {}
+  explicit SlotMap(const Address& server) : owner_index_by_slot_(1, 0), servers_{{server, {}}} {}
 
   /// Parses the reply of the server `asked` to CLUSTER SLOTS. Omits nodes without a port. Throws
   /// Failure if the reply is an error or malformed.
-  SlotMap(const Reply& slots, const Address& asked) : owners_(slot_count, no_owner) {
+  SlotMap(const Reply& slots, const Address& asked) : owner_index_by_slot_(slot_count, no_owner) {
     expect_reply(slots, slots.kind == Reply::Kind::array, "CLUSTER SLOTS");
     for (const auto& range : slots.elements) {
-      const bool is_range =
-          range.elements.size() >= 3 && is_slot(range.elements[0]) && is_slot(range.elements[1]);
+      const bool is_range = range.elements.size() >= 3 && is_valid_slot_number(range.elements[0]) &&
+                            is_valid_slot_number(range.elements[1]);
       expect_reply(range, is_range, "CLUSTER SLOTS");
       for (std::size_t i = 2; i < range.elements.size(); ++i) {
         const auto& node = range.elements[i].elements;
         const auto address = node_address(node, asked);
         const auto server = address == Address{} ? no_owner : find_or_add(address);
         if (server != no_owner && node.size() > 2) servers_[server].id = node[2].text;
-        const auto first = owners_.begin() + static_cast<Slot>(range.elements[0].integer);
-        const auto last = owners_.begin() + static_cast<Slot>(range.elements[1].integer);
+        const auto first =
+            owner_index_by_slot_.begin() + static_cast<Slot>(range.elements[0].integer);
+        const auto last =
+            owner_index_by_slot_.begin() + static_cast<Slot>(range.elements[1].integer);
         if (i == 2 && first <= last) std::fill(first, last + 1, server);
       }
     }
@@ -157,14 +159,15 @@ class SlotMap {
 
   /// Returns the master that owns this slot, or Address{} if the owner is unknown.
   [[nodiscard]] Address owner(Slot slot) const {
-    if (owners_.empty()) return {};
-    const auto server = owners_[owners_.size() == 1 ? 0 : slot];
+    if (owner_index_by_slot_.empty()) return {};
+    const auto server = owner_index_by_slot_[owner_index_by_slot_.size() == 1 ? 0 : slot];
     return server == no_owner ? Address{} : servers_[server].address;
   }
   /// Returns how many slots have a known master. Returns 1 for the map of a single server.
   [[nodiscard]] std::size_t owned_slot_count() const {
-    const auto unknown = std::count(owners_.begin(), owners_.end(), no_owner);
-    return owners_.size() - static_cast<std::size_t>(unknown);
+    const auto unknown =
+        std::count(owner_index_by_slot_.begin(), owner_index_by_slot_.end(), no_owner);
+    return owner_index_by_slot_.size() - static_cast<std::size_t>(unknown);
   }
 
   /// Returns the cluster id of the node at this address, or an empty string if the id is unknown.
@@ -203,7 +206,8 @@ class SlotMap {
   /// Records that `to` now owns the slot. If `to` is Address{}, the owner becomes unknown. Does
   /// nothing unless the map came from CLUSTER SLOTS.
   void set_owner(Slot slot, const Address& to) {
-    if (owners_.size() == slot_count) owners_[slot] = to == Address{} ? no_owner : find_or_add(to);
+    if (owner_index_by_slot_.size() == slot_count)
+      owner_index_by_slot_[slot] = to == Address{} ? no_owner : find_or_add(to);
   }
 
   /// Two maps are equal if each slot has the same master address in both.
@@ -211,7 +215,8 @@ class SlotMap {
     std::vector<std::ptrdiff_t> at_b;  // the index that each server of `a` has in `b`
     for (const auto& server : a.servers_)
       at_b.push_back(b.find(server.address) - b.servers_.begin());
-    return std::equal(a.owners_.begin(), a.owners_.end(), b.owners_.begin(), b.owners_.end(),
+    return std::equal(a.owner_index_by_slot_.begin(), a.owner_index_by_slot_.end(),
+                      b.owner_index_by_slot_.begin(), b.owner_index_by_slot_.end(),
                       [&](Index of_a, Index of_b) {
                         return of_a == no_owner ? of_b == no_owner : at_b[of_a] == of_b;
                       });
@@ -228,8 +233,10 @@ class SlotMap {
   [[nodiscard]] std::vector<Slot> one_slot_per_master() const {
     std::vector<Slot> slots;
     for (std::size_t server = 0; server < servers_.size(); ++server) {
-      const auto first = std::find(owners_.begin(), owners_.end(), server);
-      if (first != owners_.end()) slots.push_back(static_cast<Slot>(first - owners_.begin()));
+      const auto first =
+          std::find(owner_index_by_slot_.begin(), owner_index_by_slot_.end(), server);
+      if (first != owner_index_by_slot_.end())
+        slots.push_back(static_cast<Slot>(first - owner_index_by_slot_.begin()));
     }
     return slots;
   }
@@ -240,10 +247,10 @@ class SlotMap {
     std::string id;  // empty if it is not known
   };
   using Index = std::uint16_t;
-  /// The entry of owners_ for a slot whose master is unknown.
+  /// The entry of owner_index_by_slot_ for a slot whose master is unknown.
   static constexpr Index no_owner = std::numeric_limits<Index>::max();
 
-  [[nodiscard]] static bool is_slot(const Reply& reply) {
+  [[nodiscard]] static bool is_valid_slot_number(const Reply& reply) {
     return reply.kind == Reply::Kind::integer && reply.integer >= 0 &&
            reply.integer < static_cast<long long>(slot_count);
   }
@@ -264,7 +271,7 @@ class SlotMap {
 
   /// For each slot, the index of its master in servers_. Has a single entry if one server owns all
   /// slots, and is empty while nothing is known.
-  std::vector<Index> owners_;
+  std::vector<Index> owner_index_by_slot_;
   std::vector<Server> servers_;
 };
 

@@ -221,12 +221,12 @@ class UriParser {
     return all;
   }
 
-  /// A query parameter of the URI. `text` or `time` points to the field that receives its value. If
-  /// both are null, read_parameter() handles the parameter by its name.
+  /// A query parameter of the URI. `text_field` or `duration_field` points to the field that
+  /// receives its value. If both are null, read_parameter() handles the parameter by its name.
   struct Parameter {
     std::string_view name;
-    std::string* text = nullptr;
-    std::chrono::milliseconds* time = nullptr;
+    std::string* text_field = nullptr;
+    std::chrono::milliseconds* duration_field = nullptr;
     bool is_given = false;
   };
 
@@ -279,12 +279,12 @@ class UriParser {
   /// MalformedUri if the value is invalid.
   void read_parameter(const Parameter& parameter, std::string_view value) {
     const std::string name{parameter.name};
-    if (parameter.text) {
-      *parameter.text = percent_decode(value, name);
-    } else if (parameter.time) {
+    if (parameter.text_field) {
+      *parameter.text_field = percent_decode(value, name);
+    } else if (parameter.duration_field) {
       const auto time = duration_of(value, "ms");
       if (!time) fail(name + " must be " + duration_forms + "; a number alone is milliseconds");
-      *parameter.time = *time;
+      *parameter.duration_field = *time;
     } else if (name == "spin") {
       const auto time = microseconds_of(value, "ms");
       if (!time || *time > longest_spin)

@@ -357,7 +357,7 @@ class NodeChannel {
   /// that the server may block.
   void add_blpop(PendingRequest& pending) {
     const auto& keys = *pending.lease->keys;
-    const bool whole_seconds = connection_->capabilities().whole_seconds;
+    const bool whole_seconds = connection_->capabilities().blpop_needs_whole_seconds;
     auto& wait = pending.request.blpop_timeout;
     if (whole_seconds) wait = std::chrono::ceil<std::chrono::seconds>(wait);
     // While the lock is held, a signal from an earlier release is stale, and would end the BLPOP
@@ -445,7 +445,8 @@ class NodeChannel {
     if (done.kind == RequestKind::wait) {
       if (next->is_error()) refusal = &*next;
       const auto how = blpop_result_of(*++next);
-      if (how == BlpopResult::refused_fraction) connection_->capabilities().whole_seconds = true;
+      if (how == BlpopResult::refused_fraction)
+        connection_->capabilities().blpop_needs_whole_seconds = true;
       if (how == BlpopResult::refused && next->is_error()) refusal = &*next;
       ++next;
     }

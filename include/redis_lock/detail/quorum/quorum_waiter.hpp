@@ -203,13 +203,13 @@ class QuorumWaiter {
       // A waiter that cannot use the arbiter gets its claim on a later node. It would starve if a
       // nearer caller took the other nodes each time.
       if (votes.granted_or_free >= majority_size() && !rivals.rival_has_key(arbiter) &&
-          !rivals.have_fresh_claim(now))
+          !rivals.any_rival_was_just_granted_claim(now))
         return begin_round(Stage::voting, now);
       if (votes.has_majority_reply && rivals.can_choose_queue()) choose_queue(rivals, now);
       return;
     }
     // A single try does not queue. It only leaves the lock to a waiter whose turn has just come.
-    if (rivals.have_fresh_claim(now)) return give_up();
+    if (rivals.any_rival_was_just_granted_claim(now)) return give_up();
     const auto free = votes.granted_or_free + rivals.count_keys_of(previous_acquisition_);
     if (free >= majority_size()) return begin_round(Stage::voting, now);
     if (votes.has_majority_reply && free + votes.replying_soon + votes.overdue < majority_size())
@@ -230,7 +230,7 @@ class QuorumWaiter {
                            return has_usable_grant(node, now);
                          }) >= majority_size();
     const bool yields = may_wait && rivals.rival_has_key(arbiter);
-    if (!may_wait) retry_after_own_release();
+    if (!may_wait) retry_nodes_holding_own_old_id();
     if (may_wait && is_voting_after_claim_ && has_arbiter && !has_won) retry_during_hand_off(now);
 
     const auto votes = tally(now);
@@ -276,7 +276,7 @@ class QuorumWaiter {
   }
   /// Retries the nodes that still have the previous id of this lock object: a single try can
   /// overtake an asynchronous release.
-  void retry_after_own_release() {
+  void retry_nodes_holding_own_old_id() {
     for (auto& node : nodes_) {
       const bool is_own =
           !node.other_id.empty() && without_set_number(node.other_id) == previous_acquisition_;
@@ -322,11 +322,11 @@ class QuorumWaiter {
         return restart_with_new_id(Stage::reading, next_try_at(now));
       }
     }
-    queue_at_node(node, now);
+    release_keys_and_queue_at(node, now);
   }
   /// Releases all keys, and makes the BLPOP at node `i` due. What is known about the nodes stays
   /// valid until the next round.
-  void queue_at_node(std::size_t i, Time now) {
+  void release_keys_and_queue_at(std::size_t i, Time now) {
     // A rival that has outlasted a hand-off holds the lock, and only lacks the waiter's nodes. If
     // the releases woke other waiters, these would pass the keys around and keep the holder out.
     abandon_all_keys(stage_ != Stage::voting || !has_outlasted_hand_off(now));
@@ -398,7 +398,7 @@ class QuorumWaiter {
       }
       if (node < queue_node_ || rivals.is_leftover(queue_node_) ||
           has_outlasted_hand_off(round_began_at_)) {
-        if (node != no_node && node != queue_node_) queue_at_node(node, now);
+        if (node != no_node && node != queue_node_) release_keys_and_queue_at(node, now);
         if (is_free) {
           disagreement_ = {};
           return restart_with_new_id(Stage::voting, now);

@@ -94,7 +94,7 @@ class Rivals {
   /// Returns whether a node seems to have granted a claim (the key with a short lease) to a waiter
   /// a moment ago. That is so if the remaining lease of a rival's key is timing::claim or slightly
   /// less.
-  [[nodiscard]] bool have_fresh_claim(Time now) const {
+  [[nodiscard]] bool any_rival_was_just_granted_claim(Time now) const {
     const auto is_fresh_claim = [&](std::size_t i) {
       const auto left = time_until(nodes_[i].other_id_expires_at, now);
       return rival_has_key(i) && left <= timing::claim &&
