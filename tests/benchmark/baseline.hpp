@@ -143,7 +143,7 @@ class RawScripts {
     const std::string id(32, '0');
     redis_lock::detail::AcquireAttempt attempt{keys, id, "1000"};
     redis_lock::detail::Commands acquire, release;
-    attempt.add_to(acquire, "30000");
+    attempt.add_commands_to(acquire, "30000");
     const auto release_call = redis_lock::detail::release_call(keys, id, "1000");
     redis_lock::detail::add_call(release, release_call);
     acquire_ = acquire.bytes();
