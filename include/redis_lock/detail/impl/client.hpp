@@ -22,7 +22,7 @@
 namespace redis_lock {
 namespace detail {
 
-REDIS_LOCK_DEFINITION EntryPoints<ClientState> EntryPoints<ClientState>::of_this_copy() noexcept {
+REDIS_LOCK_DEFINITION EntryPoints<ClientState> EntryPoints<ClientState>::of_this_copy() {
   const auto create = [](const BackendArguments& access, const std::string& name, Options&& options,
                          const std::shared_ptr<WaitList>& waits) {
     return new LockState<SingleServer>(access, name, std::move(options), waits);

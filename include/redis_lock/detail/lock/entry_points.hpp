@@ -53,7 +53,7 @@ struct EntryPoints {
   void (*report_loss)(const State&, const std::shared_ptr<Lease>&);
 
   /// Returns the table of this copy of the library.
-  [[nodiscard]] static EntryPoints of_this_copy() noexcept {
+  [[nodiscard]] static EntryPoints of_this_copy() {
     return {
         &State::acquire,
         [](State& state) { state.release(); },
@@ -78,7 +78,7 @@ struct EntryPoints<ClientState> {
   void (*keep_alive_if_exiting)(const std::shared_ptr<ClientState>&) noexcept;
 
   /// Returns the table of this copy of the library. Defined in impl/client.hpp.
-  [[nodiscard]] static EntryPoints of_this_copy() noexcept;
+  [[nodiscard]] static EntryPoints of_this_copy();
 };
 
 /// Returns the table through which to call an object that holds the table `stored`.

@@ -6,9 +6,8 @@
 
 #include <redis_lock/detail/base/deadline.hpp>
 
-namespace redis_lock::detail {
+namespace redis_lock::detail::timing {
 
-namespace timing {
 /// The longest time between two probes of a lock that has waiters. Also the longest BLPOP of a
 /// wait that is not monitored.
 inline constexpr milliseconds probe_interval{3000};
@@ -38,6 +37,5 @@ inline constexpr milliseconds longest_hand_off{500};
 inline constexpr milliseconds leftover_age = 2 * longest_hand_off;
 
 static_assert(claim > probe_interval);
-}  // namespace timing
 
-}  // namespace redis_lock::detail
+}  // namespace redis_lock::detail::timing
