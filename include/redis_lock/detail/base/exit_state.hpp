@@ -52,9 +52,9 @@ class ExitState {
       system::ExitFunctions::add(on_exit_started);
     return is_other_thread_exiting() ? acquire_pause_end_.load() : Time::min();
   }
-  /// Sleeps until acquire_pause_end(), so that an exit() on another thread can finish. Throws Failure if
-  /// `cancellation` is requested meanwhile, or if the lock object of the thread's AcquireScope is
-  /// destroyed. `cancellation` may be null.
+  /// Sleeps until acquire_pause_end(), so that an exit() on another thread can finish. Throws
+  /// Failure if `cancellation` is requested meanwhile, or if the lock object of the thread's
+  /// AcquireScope is destroyed. `cancellation` may be null.
   ///
   /// It polls, because the destructor of any lock object would have to wake it. A condition
   /// variable for that would be a static object, which exit() may already have destroyed.
@@ -69,9 +69,9 @@ class ExitState {
     }
   }
 
-  /// Returns true until record_wait_timeout() has been called max_wait_timeouts times during this exit().
-  /// Does not wait. While the result is true, the destructor of a lock object that another thread
-  /// holds waits a moment for that thread to unlock. Without the limit, each lock of a large
+  /// Returns true until record_wait_timeout() has been called max_wait_timeouts times during this
+  /// exit(). Does not wait. While the result is true, the destructor of a lock object that another
+  /// thread holds waits a moment for that thread to unlock. Without the limit, each lock of a large
   /// MultiLock, or each reader, would delay exit() further.
   [[nodiscard]] static bool may_wait_for_holders() noexcept {
     return wait_timeout_count_ < max_wait_timeouts;
@@ -138,10 +138,10 @@ class ExitState {
     return ForkSafeThreadLocal<ExitState, ThreadState>::get();
   }
 
-  /// Makes an exit() on the calling thread run on_exit_started() before it destroys any static object. This
-  /// works only on the main thread and on a LibraryThread. exit() first destroys the thread_local
-  /// variables of its thread, and then runs the function that was registered last. On other
-  /// threads, the destructor of such a variable cannot distinguish exit() from the end of the
+  /// Makes an exit() on the calling thread run on_exit_started() before it destroys any static
+  /// object. This works only on the main thread and on a LibraryThread. exit() first destroys the
+  /// thread_local variables of its thread, and then runs the function that was registered last. On
+  /// other threads, the destructor of such a variable cannot distinguish exit() from the end of the
   /// thread.
   static void detect_exit_on_this_thread() noexcept {
     struct ThreadEndHook : Pinned {
@@ -171,8 +171,9 @@ class ExitState {
   static inline std::atomic<int> wait_timeout_count_{
       0};  // calls of record_wait_timeout() since exit() began
   static inline std::atomic<bool> is_exit_handler_registered_{false};
-  /// Calls detect_exit_on_this_thread() at start-up, because the main thread may never acquire a lock. Also resets the
-  /// state in a forked child, which keeps running even if its parent is exiting.
+  /// Calls detect_exit_on_this_thread() at start-up, because the main thread may never acquire a
+  /// lock. Also resets the state in a forked child, which keeps running even if its parent is
+  /// exiting.
   static inline const int startup_registration_ =
       (detect_exit_on_this_thread(), system::at_fork_in_child([] { exiting_thread_ = 0; }));
 };

@@ -20,8 +20,8 @@ namespace redis_lock::detail {
 /// them at a time talks to Redis.
 ///
 /// A std::timed_mutex would not do: any thread may leave the gate, not only the one that entered,
-/// and a wait can be cancelled. Asynchronous waiters share the same queue, through enqueue(). As with
-/// std::mutex, whoever enters sees all memory writes that were made before the gate was left.
+/// and a wait can be cancelled. Asynchronous waiters share the same queue, through enqueue(). As
+/// with std::mutex, whoever enters sees all memory writes that were made before the gate was left.
 ///
 /// There are two ways out. leave() admits waiters in arrival order. leave_unordered() admits
 /// whichever thread gets there first, which can save a context switch. It is used when the leaving
@@ -44,8 +44,9 @@ class Gate {
     /// allocate.
     std::list<Waiter*> spare_list_node_{this};
     const std::list<Waiter*>::iterator queue_position_ = spare_list_node_.begin();
-    /// is_admitted_ is true if leave() has admitted this waiter. is_woken_ is true if leave_unordered()
-    /// has woken this waiter, and it has not checked the gate yet. Both are guarded by mutex_.
+    /// is_admitted_ is true if leave() has admitted this waiter. is_woken_ is true if
+    /// leave_unordered() has woken this waiter, and it has not checked the gate yet. Both are
+    /// guarded by mutex_.
     bool is_admitted_ = false, is_woken_ = false;
   };
 

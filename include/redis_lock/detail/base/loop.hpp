@@ -173,7 +173,8 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
   /// The id under which the wake-up descriptor is watched. No job has this id.
   static constexpr std::uint64_t wakeup_fd_id = 0;
 
-  // The functions below require mutex_ to be held, except run_until_stopped() and poll(), which lock it.
+  // The functions below require mutex_ to be held, except run_until_stopped() and poll(), which
+  // lock it.
 
   /// Pairs of due time and job id, earliest first. Each registered job has exactly one entry.
   using DueJobs = std::set<std::pair<Time, std::uint64_t>>;
@@ -279,8 +280,8 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
     }
   }
 
-  /// Sleeps until a job is due, a socket is ready, or wake_thread() is called. Unlocks `guard` meanwhile.
-  /// Appends the ids of jobs with ready sockets to `ready`.
+  /// Sleeps until a job is due, a socket is ready, or wake_thread() is called. Unlocks `guard`
+  /// meanwhile. Appends the ids of jobs with ready sockets to `ready`.
   void sleep(std::unique_lock<std::mutex>& guard, Time now, std::vector<std::uint64_t>& ready) {
     const auto due = earliest_due_time();
     auto time = time_until(due, now);

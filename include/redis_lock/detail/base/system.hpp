@@ -328,8 +328,8 @@ class StandardStreamGuard : Pinned {
   }
 
  private:
-  /// Closes the placeholders that open_placeholders() has opened. Any standard stream that is a directory counts
-  /// as a placeholder.
+  /// Closes the placeholders that open_placeholders() has opened. Any standard stream that is a
+  /// directory counts as a placeholder.
   static void close_placeholders() noexcept {
     const PthreadCancelGuard no_cancellation;
     for (int stream = STDIN_FILENO; stream <= STDERR_FILENO; ++stream) {

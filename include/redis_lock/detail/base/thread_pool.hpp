@@ -27,12 +27,12 @@ namespace redis_lock::detail {
 ///
 /// A callback may block for any length of time, and must delay neither the I/O loop nor other
 /// callbacks. So each running task has a thread to itself. Threads start on demand, and end after
-/// being idle for worker_idle_timeout. If the system refuses a new thread, tasks queue for the existing
-/// ones.
+/// being idle for worker_idle_timeout. If the system refuses a new thread, tasks queue for the
+/// existing ones.
 ///
 /// Each task has a tag, `tag`, which is the address of the object that it concerns. The owner of
-/// that object can wait for its tasks with await_running_tasks(). If max_threads_per_tag tasks with one tag are
-/// running, further tasks with that tag are held back until one of them ends.
+/// that object can wait for its tasks with await_running_tasks(). If max_threads_per_tag tasks with
+/// one tag are running, further tasks with that tag are held back until one of them ends.
 ///
 /// Thread-safe. Tasks run without the pool's mutex.
 class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinned {
@@ -143,8 +143,8 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     const void* tag;
     Task task;
   };
-  /// A node in the list of running tasks. It lives on the stack of run_task(), so that running a task
-  /// does not allocate.
+  /// A node in the list of running tasks. It lives on the stack of run_task(), so that running a
+  /// task does not allocate.
   struct RunningTask {
     const void* tag;
     std::uint64_t thread;
@@ -193,7 +193,8 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
     return count;
   }
 
-  /// Runs `task` on the calling thread with `guard` unlocked, and lists it in running_tasks_ meanwhile.
+  /// Runs `task` on the calling thread with `guard` unlocked, and lists it in running_tasks_
+  /// meanwhile.
   void run_task(std::unique_lock<std::mutex>& guard, const void* tag,
                 const FunctionRef<void()>& task) noexcept {
     RunningTask here{tag, this_thread.number(), running_tasks_};
@@ -228,7 +229,8 @@ class ThreadPool : public std::enable_shared_from_this<ThreadPool>, private Pinn
   }
 
   /// The main function of every worker. Runs queued tasks until the pool stops, or until the worker
-  /// has been idle for worker_idle_timeout. keep_one_worker() exempts the last worker from that idle limit.
+  /// has been idle for worker_idle_timeout. keep_one_worker() exempts the last worker from that
+  /// idle limit.
   void run_worker() {
     const ExitState::LibraryThread library_thread;
     std::unique_lock guard{mutex_};

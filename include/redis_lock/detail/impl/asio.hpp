@@ -114,8 +114,9 @@ struct GuardOrError {
 /// the wait ends, it posts a function to that executor, which takes the outcome and calls the
 /// handler.
 ///
-/// The execution context may be destroyed while another thread is posting to it. cancel_for_destruction() therefore
-/// removes the handler, and blocks until no thread uses the executor any more.
+/// The execution context may be destroyed while another thread is posting to it.
+/// cancel_for_destruction() therefore removes the handler, and blocks until no thread uses the
+/// executor any more.
 template <class L, class Handler>
 class CompletionHandler final : public WaitReceiver,
                                 public WaitList::Member,
@@ -185,10 +186,11 @@ class CompletionHandler final : public WaitReceiver,
       !net::execution::is_executor<Executor>::value ||
       net::can_require<const Executor&, net::execution::blocking_t::never_t>::value;
 
-  /// Submits a function to the handler's executor. That function runs invoke_handler(), which delivers the
-  /// outcome of the wait. `from` is that wait. Does nothing if the handler is gone. cancel_for_destruction() blocks
-  /// while a thread is submitting. If the executor cannot be required to defer the function (see
-  /// the constant can_require_non_blocking), the handler may run inline.
+  /// Submits a function to the handler's executor. That function runs invoke_handler(), which
+  /// delivers the outcome of the wait. `from` is that wait. Does nothing if the handler is gone.
+  /// cancel_for_destruction() blocks while a thread is submitting. If the executor cannot be
+  /// required to defer the function (see the constant can_require_non_blocking), the handler may
+  /// run inline.
   void submit_to_executor(const std::shared_ptr<PendingAcquisition>& from) noexcept {
     {
       std::unique_lock guard{mutex_};

@@ -204,7 +204,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     while (!stop_request_->requested()) {
       auto elected_at = detail::never;
       try {
-        // If on_event destroys the Leader inside lock(), keep_alive_ is set, and the lock is released.
+        // If on_event destroys the Leader inside lock(), keep_alive_ is set, and the lock is
+        // released.
         if (lock_.lock(begin_round()) && !keep_alive_) run_term(elected_at);
       } catch (const Error& error) {
         notify_error(error);
@@ -300,8 +301,8 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// Whether this instance has stepped aside since the last back-off. Stepping aside is not a
   /// failure, so it resets the back-off.
   std::atomic<bool> has_stepped_aside_{false};
-  // Guards round_stop_source_, which only the campaign thread may read without it. Also held to notify may_begin_round_
-  // after a change of is_eligible_ or stop_request_.
+  // Guards round_stop_source_, which only the campaign thread may read without it. Also held to
+  // notify may_begin_round_ after a change of is_eligible_ or stop_request_.
   std::mutex mutex_;
   std::condition_variable may_begin_round_;
   std::stop_source

@@ -62,9 +62,9 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
     const auto found = all.entry_of_thread(all.this_thread_.number());
     return found == all.states_.end() ? nullptr : found->state.get();
   }
-  /// Returns the state of the calling thread, and assigns one if necessary. Set `is_releasing` if the
-  /// caller is about to release a read lock. If the thread then holds none, it adopts the read lock
-  /// of a finished thread, if there is one, because that thread's guard must have moved here.
+  /// Returns the state of the calling thread, and assigns one if necessary. Set `is_releasing` if
+  /// the caller is about to release a read lock. If the thread then holds none, it adopts the read
+  /// lock of a finished thread, if there is one, because that thread's guard must have moved here.
   [[nodiscard]] State& assign_to_this_thread(bool is_releasing) {
     const auto thread = this_thread_.number();
     const std::lock_guard guard{mutex_};
@@ -165,8 +165,9 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
 /// ownership of all reader states, because a callback may destroy the SharedLock meanwhile.
 class ThreadReaderGuard : Pinned {
  public:
-  /// Finds or assigns the calling thread's reader state. Set `is_releasing` if the caller is about to
-  /// release a read lock. A thread that holds none then adopts the read lock of a finished thread.
+  /// Finds or assigns the calling thread's reader state. Set `is_releasing` if the caller is about
+  /// to release a read lock. A thread that holds none then adopts the read lock of a finished
+  /// thread.
   explicit ThreadReaderGuard(ProcessLocal<ReaderStates>& reader_states, bool is_releasing = false)
       : reader_states_(reader_states->weak_from_this().lock()),
         state_(reader_states_->assign_to_this_thread(is_releasing)) {}

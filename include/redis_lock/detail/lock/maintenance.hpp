@@ -19,8 +19,8 @@ class Maintenance final : public Loop::Job {
  public:
   /// Creates the job, and schedules nothing yet. `maintain` must not block, and returns the time of
   /// its next run, or `never`. It may throw if it runs out of memory. The caller must register the
-  /// new object with Loop::add(), and must call Loop::remove_and_wait() before it destroys anything that
-  /// `maintain` uses.
+  /// new object with Loop::add(), and must call Loop::remove_and_wait() before it destroys anything
+  /// that `maintain` uses.
   Maintenance(Loop& loop, std::function<Time()> maintain)
       : loop_(loop), maintain_(std::move(maintain)) {}
 

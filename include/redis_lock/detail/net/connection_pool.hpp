@@ -38,7 +38,8 @@ namespace redis_lock::detail {
 /// A connection is closed in these cases:
 ///
 ///   - An attempt on it has failed, and a retry may help: see report_failure(). The reserved
-///     connection may be impossible to replace, and so is spared if the failure does not concern it.
+///     connection may be impossible to replace, and so is spared if the failure does not concern
+///     it.
 ///   - It is idle, and a sibling (another connection to the same address) has timed out, or has
 ///     found the server to be a replica.
 ///   - It comes back unusable, for example with replies pending that its next user could not skip.
@@ -51,10 +52,11 @@ namespace redis_lock::detail {
 ///      connection that stays silent says nothing about the open ones, because a balancer at its
 ///      limit behaves like that. A timeout that a caller's deadline has brought forward, or a
 ///      refusal that concerns one key, says nothing about the reserved connection. A refusal such
-///      as NOREPLICAS counts against it only if a new connection does better: see reserved_may_lead_to_old_master().
-///   2. Probes vouch only for waits on the same server. A blocked waiter relies on the probes of the
-///      reserved connection, and a new connection to the same address may reach another server. So
-///      if the reserved connection is closed, the long waits on its server start again.
+///      as NOREPLICAS counts against it only if a new connection does better: see
+///      reserved_may_lead_to_old_master().
+///   2. Probes vouch only for waits on the same server. A blocked waiter relies on the probes of
+///      the reserved connection, and a new connection to the same address may reach another server.
+///      So if the reserved connection is closed, the long waits on its server start again.
 ///
 /// Closing loses no release: those that are unconfirmed go to Hooks::resend.
 ///
