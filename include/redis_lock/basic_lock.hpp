@@ -30,8 +30,9 @@ class WaitReceiver;
 ///
 /// **Several locks.** Use std::scoped_lock or MultiLock. If all arguments are locks of this
 /// library, std::scoped_lock acquires them as a MultiLock does, in the order of their names. With
-/// any other type among them, including a derived class, it calls std::lock. **std::lock can
-/// starve** while others use the locks, because it waits in the queue of only one of them.
+/// any other type among them, including a MultiLock or a derived class, it calls std::lock.
+/// **std::lock can starve** while others use the locks, because it waits in the queue of only one
+/// of them.
 ///
 /// With libc++, std::condition_variable_any ends the process if lock() throws after a wait, for
 /// example because Redis is unreachable. With libstdc++, wait() throws.
@@ -66,7 +67,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   BasicLock& operator=(const BasicLock&) = delete;
 
   /// Blocks until the lock is acquired. On return, the lease normally has its full length:
-  /// docs/safety.md has the two exceptions.
+  /// docs/safety.md has the exceptions.
   ///
   /// A waiter blocks in BLPOP, while its Client probes the lock at least every 3 s on a second
   /// connection. Waiters normally get the lock in the order in which they reached Redis. For a
@@ -78,7 +79,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   void lock() REDIS_LOCK_ACQUIRE;
 
   /// Makes one attempt to acquire the lock, and does not wait for a holder. Returns true on
-  /// success. Returns false only if the lock is already held.
+  /// success. Returns false only if the lock is held, or another caller is acquiring it.
   ///
   /// Takes one round trip, or two if the previous caller of this Client found the lock held and it
   /// is free now. A QuorumLock takes a few more if others try at the same time.
