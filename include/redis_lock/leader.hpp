@@ -59,7 +59,7 @@ class Leader {
   /// std::invalid_argument like the constructor of Lock, and if `function` is empty. Throws Error
   /// with errc::no_thread if a thread cannot be started.
   ///
-  /// The optional `on_other` is called about two seconds after another instance has begun a term,
+  /// The optional `on_other` is called one to two seconds after another instance has begun a term,
   /// with the id of that instance: see Options::id_prefix. Shorter terms may be missed. The
   /// callback runs on a second thread, which polls Redis once a second until the Leader is asked to
   /// stop. It may destroy the Leader. Its exceptions are ignored.
