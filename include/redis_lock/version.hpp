@@ -4,9 +4,9 @@
 /// Version of the library (https://semver.org), as numbers that the preprocessor can compare.
 
 /// Increases with incompatible changes.
-#define REDIS_LOCK_VERSION_MAJOR 0
+#define REDIS_LOCK_VERSION_MAJOR 1
 /// Increases with new features.
-#define REDIS_LOCK_VERSION_MINOR 11
+#define REDIS_LOCK_VERSION_MINOR 0
 /// Increases with bug fixes.
 #define REDIS_LOCK_VERSION_PATCH 0
 
