@@ -156,7 +156,9 @@ TEST_F(OperatorCommand, CountsWaitersOverUnixSockets) {
   std::vector<Child> waiters;
   const auto add = [&](const auto& acquire) { waiters.push_back(waiter(server.uri(), acquire)); };
   for (const bool fencing : {false, true}) {
-    add([=](const Client& own) { Lock{own, name, with(&Options::fencing, fencing)}.lock(); });
+    add([this, fencing](const Client& own) {
+      Lock{own, name, with(&Options::fencing, fencing)}.lock();
+    });
     add([](const Client& own) { SharedLock{own, "prices"}.lock_shared(); });
   }
   add([](const Client& own) { SharedLock{own, "catalog"}.lock(); });
