@@ -22,7 +22,13 @@ template <class L, class Rep, class Period>
   auto acquired = given->get_future();
   const auto waiting = redis_lock::async_lock_for(
       lock, limit, [given](const redis_lock::Error* error, std::unique_lock<L> guard) {
-        if (error) return given->set_exception(std::make_exception_ptr(*error));
+        if (error) {
+          // A plain copy would share its text with `error`. The count of references to that text is
+          // inside libstdc++, so ThreadSanitizer would report a race with the waiting thread.
+          const auto code = static_cast<redis_lock::errc>(error->code().value());
+          const auto unshared = std::make_exception_ptr(redis_lock::Error{code, error->what()});
+          return given->set_exception(unshared);
+        }
         given->set_value(guard.release() != nullptr);
       });
   if (acquired.wait_for(cancelled_after) == std::future_status::timeout) waiting.cancel();
