@@ -333,8 +333,8 @@ REDIS_LOCK_DEFINITION Endpoint Endpoint::from_env(const char* variable) {
     return Error{errc::not_configured,
                  "redis_lock: environment variable " + std::string(variable) + ": " + reason};
   };
-  // NOLINTNEXTLINE(concurrency-mt-unsafe): getenv() is safe as long as nothing changes the
-  // environment
+  // getenv() is safe as long as nothing changes the environment.
+  // NOLINTNEXTLINE(concurrency-mt-unsafe)
   const char* const uri = std::getenv(variable);
   if (uri == nullptr) throw not_configured("it is not set");
   if (detail::without_blanks_and_quotes(uri).empty()) throw not_configured("it is empty");
