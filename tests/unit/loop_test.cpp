@@ -10,6 +10,7 @@
 #include <redis_lock/detail/base/loop.hpp>
 
 #include "socket_pair.hpp"
+#include "support/await_sleep.hpp"
 #include "support/eventually.hpp"
 
 namespace redis_lock_test {
@@ -18,6 +19,7 @@ namespace {
 using redis_lock::detail::Gate;
 using redis_lock::detail::Loop;
 using redis_lock::detail::never;
+using redis_lock::detail::ThreadPool;
 using redis_lock::detail::Time;
 
 /// WSAPoll() refuses to wait without a socket. A caller whose connections are all still being
@@ -41,12 +43,16 @@ struct Job final : Loop::Job {
 
 class ALoop : public ::testing::Test {
  protected:
-  explicit ALoop(bool may_use_epoll = true) : loop(std::make_shared<Loop>(may_use_epoll)) {
+  explicit ALoop(bool may_use_epoll = true) : loop(std::make_shared<Loop>(threads, may_use_epoll)) {
     loop->start();
     loop->add(job);
   }
-  ~ALoop() override { loop->stop(); }
+  ~ALoop() override {
+    threads->stop();
+    loop->stop();
+  }
 
+  const std::shared_ptr<ThreadPool> threads = std::make_shared<ThreadPool>();
   const std::shared_ptr<Loop> loop;
   const std::shared_ptr<Job> job = std::make_shared<Job>();
   SocketPair sockets;
@@ -178,6 +184,50 @@ TEST_F(ALoop, MayBeStoppedByItsJob) {
   job->step = [this] { loop->stop(); };
   loop->schedule(*job);
   ASSERT_TRUE(eventually([this] { return job->steps == 1; }));
+  loop->schedule(*job);
+  std::this_thread::sleep_for(10ms);
+  EXPECT_EQ(job->steps, 1);
+}
+
+/// A loop whose thread may change places with one for callbacks.
+class ALoopWithCallbacks : public ALoop {
+ protected:
+  ALoopWithCallbacks() { threads->keep_one_worker(); }
+
+  /// Has a step of the job post this.
+  void post(const std::function<void()>& callback) {
+    job->step = [this, callback] {
+      step_by = std::this_thread::get_id();
+      if (job->steps == 1) threads->post(nullptr, callback);
+    };
+    loop->schedule(*job);
+  }
+
+  std::atomic<std::thread::id> step_by{};
+};
+
+TEST_F(ALoopWithCallbacks, RunsPostedCallbacksWhileAnotherThreadTakesOver) {
+  // Only an idle worker takes the loop over, and the worker has only just been started.
+  await_sleep();
+  std::atomic<bool> is_over{false};
+  post([&] {
+    EXPECT_EQ(step_by.load(), std::this_thread::get_id());
+    loop->schedule(*job);
+    EXPECT_TRUE(eventually([this] { return job->steps == 2; }));
+    EXPECT_NE(step_by.load(), std::this_thread::get_id());
+    is_over = true;
+  });
+  EXPECT_TRUE(eventually([&] { return is_over.load(); }));
+}
+
+TEST_F(ALoopWithCallbacks, MayBeStoppedByACallbackOfItsThread) {
+  std::atomic<bool> is_over{false};
+  post([&] {
+    threads->stop();
+    loop->stop();
+    is_over = true;
+  });
+  EXPECT_TRUE(eventually([&] { return is_over.load(); }));
   loop->schedule(*job);
   std::this_thread::sleep_for(10ms);
   EXPECT_EQ(job->steps, 1);

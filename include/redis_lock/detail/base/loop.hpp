@@ -19,11 +19,10 @@
 #include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
-#include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
-#include <redis_lock/detail/base/thread.hpp>
+#include <redis_lock/detail/base/thread_pool.hpp>
 #include <redis_lock/error.hpp>
 
 namespace redis_lock::detail {
@@ -35,10 +34,12 @@ namespace redis_lock::detail {
 /// in epoll or poll() until a job is ready, and then calls the job's advance(). One such call is a
 /// step. Steps run one at a time, so a job must never block: it would delay all the others.
 ///
-/// The loop's thread shares ownership of the loop, from start() until stop().
+/// The loop borrows its thread from the ThreadPool. Between two steps it may move to another
+/// thread, so that the previous thread can run a callback. A job must therefore not rely on thread
+/// identity.
 ///
 /// Thread-safe. mutex_ guards the schedule, and is not held during a step.
-class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
+class Loop final : public ThreadPool::LoopBody, public std::enable_shared_from_this<Loop> {
  public:
   /// Work that the loop runs in non-blocking steps, with no mutex held.
   class Job : detail::Pinned {
@@ -65,7 +66,9 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
 
   /// Creates a loop that is not running yet. It uses epoll if `may_use_epoll` is true and the
   /// system has epoll, and poll() otherwise.
-  explicit Loop(bool may_use_epoll = true) : may_use_epoll_(may_use_epoll) {}
+  explicit Loop(std::shared_ptr<ThreadPool> threads = new_shared<ThreadPool>(),
+                bool may_use_epoll = true)
+      : threads_(std::move(threads)), may_use_epoll_(may_use_epoll) {}
 
   /// Starts the loop's thread, unless the loop is already running or has been stopped. Throws a
   /// Failure of errc::no_thread if no thread can be started.
@@ -73,19 +76,19 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
     if (is_running_) return;
     const std::lock_guard guard{mutex_};
     if (stopping_ || is_running_) return;
-    thread_ = spawn_thread([self = shared_from_this()] { self->run_until_stopped(); });
+    threads_->start_loop_thread(shared_from_this());
     is_running_ = true;
   }
 
   /// Stops the loop permanently, and waits for its thread. If called from a job, returns without
   /// waiting, and the loop ends after that step.
   void stop() {
-    std::unique_lock guard{mutex_};
-    stopping_ = true;
-    wake_thread();
-    auto thread = std::move(thread_);
-    guard.unlock();
-    join_or_detach(thread);
+    {
+      const std::lock_guard guard{mutex_};
+      stopping_ = true;
+      wake_thread();
+    }
+    threads_->join_loop_thread();
   }
 
   /// Registers `job`, and shares its ownership until remove(). Does not schedule the job.
@@ -173,8 +176,8 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
   /// The id under which the wake-up descriptor is watched. No job has this id.
   static constexpr std::uint64_t wakeup_fd_id = 0;
 
-  // The functions below require mutex_ to be held, except run_until_stopped() and poll(), which
-  // lock it.
+  // The functions below require mutex_ to be held, except run_until_stopped_or_handed_over() and
+  // poll(), which lock it.
 
   /// Pairs of due time and job id, earliest first. Each registered job has exactly one entry.
   using DueJobs = std::set<std::pair<Time, std::uint64_t>>;
@@ -255,10 +258,8 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
     return next;
   }
 
-  /// The main function of the loop's thread. Runs due jobs, and sleeps while none is due, until
-  /// stop() is called.
-  void run_until_stopped() noexcept {
-    const ExitState::LibraryThread library_thread;
+  /// Runs due jobs on the calling thread, and sleeps while none is due.
+  void run_until_stopped_or_handed_over() noexcept override {
     std::vector<std::uint64_t> ready;
     std::unique_lock guard{mutex_};
     while (!stopping_) {
@@ -273,6 +274,11 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
         guard.lock();
         running_job_ = nullptr;
         step_finished_.notify_all();
+        if (!threads_->has_loop_posted_task()) continue;
+        const bool is_busy = earliest_due_time() <= now;
+        guard.unlock();
+        if (threads_->hand_over_loop(is_busy)) return;
+        guard.lock();
       } else {
         sleep(guard, now, ready);
         schedule_ready_jobs(ready);
@@ -297,7 +303,8 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
     guard.unlock();
     try {
       epoll_ ? epoll_->wait(timeout, ready) : poll(timeout, ready);
-    } catch (const std::bad_alloc&) {  // out of memory: run_until_stopped() tries again
+    } catch (
+        const std::bad_alloc&) {  // out of memory: run_until_stopped_or_handed_over() tries again
     }
     guard.lock();
   }
@@ -337,11 +344,11 @@ class Loop : public std::enable_shared_from_this<Loop>, private Pinned {
     ready.clear();
   }
 
+  const std::shared_ptr<ThreadPool> threads_;
   const bool may_use_epoll_;
   std::atomic<bool> is_running_{false};  // set by start(), and never reset
   std::mutex mutex_;                     // guards all below
   std::condition_variable wake_, step_finished_;
-  std::thread thread_;  // not joinable before start() and after stop()
   bool stopping_ = false;
   Job* running_job_ = nullptr;  // the job whose step is running, or null
   std::thread::id running_thread_;
