@@ -179,8 +179,9 @@ class REDIS_LOCK_CAPABILITY("mutex") SharedLock : public GuardingLock<detail::Si
 #endif
   void throw_if_caller_is_writer(const char* operation) const;
 
-  detail::ProcessLocal<detail::ReaderStates>&
-      readings_;  // owned, but not deleted if other threads may still use it
+  /// The states of the threads that read. This object owns them, but does not delete them if other
+  /// threads may still use them.
+  detail::ProcessLocal<detail::ReaderStates>& readings_;
 };
 
 /// Read lock of a SharedLock of the same name, as a separate object. It belongs to no thread: any

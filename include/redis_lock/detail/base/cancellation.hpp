@@ -64,8 +64,6 @@ class Cancellation {
     std::condition_variable& wake;
 
    private:
-    /// Makes `subscription` the Subscription that request() notifies. If it is null, none is
-    /// notified.
     void set_subscription(Subscription* subscription) {
       if (!cancellation_) return;
       const std::lock_guard guard{cancellation_->mutex_};

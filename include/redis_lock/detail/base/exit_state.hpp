@@ -168,8 +168,8 @@ class ExitState {
   /// The this_thread_number() of the thread that runs exit(), or 0 if there is none.
   static inline std::atomic<std::uint64_t> exiting_thread_{0};
   static inline std::atomic<Time> acquire_pause_end_{Time{}};
-  static inline std::atomic<int> wait_timeout_count_{
-      0};  // calls of record_wait_timeout() since exit() began
+  /// The number of calls of record_wait_timeout() since exit() began.
+  static inline std::atomic<int> wait_timeout_count_{0};
   static inline std::atomic<bool> is_exit_handler_registered_{false};
   /// Calls detect_exit_on_this_thread() at start-up, because the main thread may never acquire a
   /// lock. Also resets the state in a forked child, which keeps running even if its parent is

@@ -162,7 +162,6 @@ class Gate {
     if (std::exchange(waiter.is_woken_, false)) has_woken_waiter_ = false;
   }
 
-  /// Takes a queued waiter out of the queue, and acknowledges its wake-up. Does not admit it.
   void remove(Waiter& waiter) noexcept {
     acknowledge_wake_up(waiter);
     waiter.spare_list_node_.splice(waiter.spare_list_node_.end(), queue_, waiter.queue_position_);

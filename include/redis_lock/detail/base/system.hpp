@@ -120,7 +120,6 @@ class SigpipeBlock : Pinned {
   }
 
  private:
-  /// Returns whether a SIGPIPE is pending for the calling thread or the process.
   [[nodiscard]] static bool is_pending() noexcept {
     sigset_t pending;
     sigpending(&pending);

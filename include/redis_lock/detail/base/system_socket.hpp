@@ -249,7 +249,6 @@ class OpenSockets {
     }
     return block ? &(*block)[number % block_size] : nullptr;
   }
-  /// Calls `function(socket, state)` for each recorded socket. The function may change the state.
   template <class Function>
   void for_each(const Function& function) noexcept {
     for (std::size_t i = 0; i < blocks_.size(); ++i) {
@@ -260,7 +259,7 @@ class OpenSockets {
       }
     }
   }
-  /// Closes all recorded sockets, and empties the table. Runs in a forked child.
+  /// Runs in a forked child.
   static void close_all() noexcept {
     of_this_copy().for_each([](Socket socket, std::atomic<State>& state) {
       state = State::none;
@@ -322,8 +321,8 @@ inline void set_blocking(Socket socket, bool is_blocking) noexcept {
   return errno == EAGAIN ? EINPROGRESS : errno;
 #else
   if (::connect(socket, to, static_cast<socklen_t>(length)) == 0) return 0;
-  return errno == EINTR ? EINPROGRESS
-                        : errno;  // an interrupted connect continues in the background
+  // An interrupted connect() continues in the background.
+  return errno == EINTR ? EINPROGRESS : errno;
 #endif
 }
 
@@ -424,8 +423,8 @@ class Epoll : Pinned {
     std::array<epoll_event, 64> events;
     const int count = ::epoll_wait(epoll_fd_, events.data(), int{events.size()}, timeout);
     for (int i = 0; i < count; ++i) {
-      const std::uint64_t number =
-          events[static_cast<std::size_t>(i)].data.u64;  // copied because it is unaligned
+      // The field is unaligned, so it is copied before a reference is bound to it.
+      const std::uint64_t number = events[static_cast<std::size_t>(i)].data.u64;
       ready.push_back(number);
     }
   }

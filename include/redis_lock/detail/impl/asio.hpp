@@ -276,8 +276,8 @@ class CompletionHandler final : public WaitReceiver,
   int posts_in_progress_ = 0;  // the number of threads that are posting to the executor
   std::optional<ExecutorWithWork<Executor>> work_guard_;
   const std::shared_ptr<WaitList> wait_list_;
-  std::shared_ptr<Handler>
-      handler_;                     // allocated by its own allocator; null once called or destroyed
+  /// The handler, allocated by its own allocator. Null once it has been called or destroyed.
+  std::shared_ptr<Handler> handler_;
   std::exception_ptr start_error_;  // the exception that kept the wait from beginning, or null
 };
 

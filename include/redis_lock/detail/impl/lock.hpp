@@ -118,8 +118,8 @@ REDIS_LOCK_DEFINITION std::size_t reset_all(Client client, const std::string& ke
       auto keys = shared ? detail::keys_of(key.substr(shared->prefix.size()), {}, shared->kind)
                          : detail::Keys{key, signal_prefix + key.substr(key_prefix.size())};
       keys = detail::in_namespace(state.endpoint(), std::move(keys));
-      if (state.slot_of(keys.signal) == state.slot_of(whole_key))
-        all.push_back(std::move(keys));  // the keys of a real lock share one cluster slot
+      // The keys of a real lock share one cluster slot.
+      if (state.slot_of(keys.signal) == state.slot_of(whole_key)) all.push_back(std::move(keys));
     }
     if (all.empty()) return;
     auto replies = detail::reset_each(connection, all, signal_expire);

@@ -140,14 +140,12 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
     };
     return state;
   }
-  /// Returns the state at `index`, or null if `index` is past the end. The pointer stays valid for
-  /// the lifetime of this object.
+  /// The returned pointer stays valid for the lifetime of this object.
   [[nodiscard]] State* state_at(std::size_t index) {
     const std::lock_guard guard{mutex_};
     return index < states_.size() ? states_[index].state.get() : nullptr;
   }
-  /// Returns the entry that is assigned to the thread with this number, or states_.end() if there
-  /// is none. Pass 0 to find an unassigned entry. The caller must hold mutex_.
+  /// Pass 0 as `thread` to find an unassigned entry. The caller must hold mutex_.
   [[nodiscard]] States::iterator entry_of_thread(std::uint64_t thread) {
     return std::find_if(states_.begin(), states_.end(),
                         [thread](const Entry& each) { return each.thread == thread; });

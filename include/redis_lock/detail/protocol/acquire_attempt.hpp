@@ -187,7 +187,8 @@ struct AcquireAttempt {
   /// the one for a read lock or a permit, for a write lock, for a Lock with an awaited value, or
   /// for a Lock with fencing. Sends nothing.
   [[nodiscard]] ScriptCall acquire_script_call(std::string_view expire) const {
-    const auto& [lock, signal, fence, kind, opposite_holders_key, drained, capacity] = keys;
+    const auto& [lock, signal, fence, kind, opposite_holders_key, readers_gone_signal, capacity] =
+        keys;
     const std::string_view waited = approach == Approach::waited ? "waited"
                                     : yields_to_woken_waiter()   ? "yields"
                                                                  : "";

@@ -126,7 +126,7 @@ class Commands {
   [[nodiscard]] bool command_begins_with(std::size_t index, std::string_view words) const {
     return encoded_command_at(index).substr(0, words.size()) == words;
   }
-  /// Returns the RESP encoding of the command at this index. Adding a command invalidates the view.
+  /// Adding a command invalidates the returned view.
   [[nodiscard]] std::string_view encoded_command_at(std::size_t index) const {
     const auto begin = index == 0 ? 0 : entries_[index - 1].end;
     return std::string_view{bytes_}.substr(begin, entries_[index].end - begin);
@@ -307,8 +307,8 @@ template <class Link>
     const bool is_wanted = std::any_of(prefixes.begin(), prefixes.end(), [&](auto prefix) {
       return key.text.compare(0, prefix.size(), prefix) == 0;
     });
-    expect_reply(key, is_wanted || prefixes.size() > 1,
-                 "SCAN");  // the pattern of one prefix is exact
+    // With only one prefix, the pattern of the SCAN is exact, so every key must have that prefix.
+    expect_reply(key, is_wanted || prefixes.size() > 1, "SCAN");
     if (is_wanted) scanned.keys.push_back(std::move(key.text));
   }
   return scanned;

@@ -80,8 +80,6 @@ class ContentionTable {
   /// The bits of an entry that hold the Contention. The others are those of the hash.
   static constexpr std::size_t contention_bits_mask = 7;
 
-  /// Packs `contention` into the bits of contention_bits_mask: was_held in bit 0, and
-  /// consecutive_short_waits above it.
   [[nodiscard]] static std::size_t pack(Contention contention) noexcept {
     return contention.consecutive_short_waits << 1U | (contention.was_held ? 1U : 0U);
   }

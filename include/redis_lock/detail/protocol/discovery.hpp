@@ -215,7 +215,6 @@ class MasterVotes {
     std::size_t votes;
   };
 
-  /// Returns the voter whose address is `server`, or voters.end() if there is none.
   [[nodiscard]] static std::vector<Voter>::iterator find(std::vector<Voter>& voters,
                                                          const Address& server) {
     return std::find_if(voters.begin(), voters.end(),
@@ -224,9 +223,7 @@ class MasterVotes {
   [[nodiscard]] std::size_t count_voters(bool (*counts)(const Voter&)) const {
     return static_cast<std::size_t>(std::count_if(voters_.begin(), voters_.end(), counts));
   }
-  /// Returns true if the voters are cluster nodes, and false if they are sentinels.
   [[nodiscard]] bool is_cluster() const noexcept { return !configured_nodes_.empty(); }
-  /// Returns whether more than half of the servers that the user has named report `map`.
   [[nodiscard]] bool is_reported_by_most_configured_nodes(const SlotMap& map) const {
     std::ptrdiff_t balance = 0;
     for (const auto& each : voters_) {
@@ -234,13 +231,11 @@ class MasterVotes {
     }
     return balance > 0;
   }
-  /// Returns the number of votes that counts as a majority: more than half of the known discovery
-  /// servers, but no more than max_votes_needed.
   [[nodiscard]] std::size_t votes_needed() const {
     return std::min(voters_.size() / 2 + 1, max_votes_needed);
   }
   /// Returns whether enough discovery servers have sent reports in this round, whether or not they
-  /// agree. Enough is more than half of the known servers, or max_votes_needed if that is fewer.
+  /// agree.
   [[nodiscard]] bool has_enough_reports() const {
     return count_voters([](const Voter& each) {
              return each.has_finished_this_round && each.report;
@@ -319,8 +314,7 @@ class IdentityCheck {
   }
 
  private:
-  /// Creates a check that begins by sending `first_commands`. It requires the cluster node `id` at
-  /// `address`, or any master if `id` is empty.
+  /// If `id` is empty, the check accepts any master at `address`.
   IdentityCheck(Commands first_commands, Address address, std::string id)
       : next_commands_(std::move(first_commands)),
         address_(std::move(address)),

@@ -170,7 +170,6 @@ class LockProbeSchedule {
                 random_fraction_of(timing::purge_window / 2, random);
   }
 
-  /// Returns a random time between zero and `whole`.
   [[nodiscard]] static std::chrono::microseconds random_fraction_of(std::chrono::microseconds whole,
                                                                     std::uint64_t random) noexcept {
     return whole * static_cast<int>(random % 1024) / 1024;

@@ -255,12 +255,10 @@ class SlotMap {
            reply.integer < static_cast<long long>(slot_count);
   }
 
-  /// Returns the entry of servers_ with this address, or servers_.end() if there is none.
   [[nodiscard]] std::vector<Server>::const_iterator find(const Address& server) const {
     return std::find_if(servers_.begin(), servers_.end(),
                         [&](const Server& one) { return one.address == server; });
   }
-  /// Returns the index of `server` in servers_, and adds the server if it is new.
   [[nodiscard]] Index find_or_add(const Address& server) {
     const auto found = find(server);
     if (found != servers_.end()) return static_cast<Index>(found - servers_.begin());
