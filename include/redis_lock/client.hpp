@@ -7,6 +7,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <type_traits>
 #include <utility>
 #include <vector>
@@ -58,6 +59,18 @@ class Client {
   /// threads. During exit(), each copy sends the pending releases, but the connections and threads
   /// stay, because other threads may still use them.
   ~Client();
+
+  /// Returns the Redis key for your own data called `name`: the namespace of this Client
+  /// (Endpoint::key_namespace), a colon, and `name`. Without a namespace, returns `name`. No I/O.
+  ///
+  /// Use it for every key that you pass to a guarded write, including the `result_key` of
+  /// guarded_once(), and for the keys that you read with another Redis client. Do not use it for
+  /// the name of a lock, of a Cache value or of a call_once() job: the library adds the namespace
+  /// to these itself.
+  ///
+  /// On a cluster, a hash tag in `name`, as in `stock:{screws}`, selects the same slot in every
+  /// namespace. This function adds no hash tag.
+  [[nodiscard]] std::string key(std::string_view name) const;
 
   /// Returns the statistics of all locks of this Client and its copies in this process. A forked
   /// child starts at zero. No I/O, and cheap: counting is always on. Each counter is accurate, but

@@ -67,6 +67,7 @@ void construct(redisContext* context) {
 }
 
 bool look(const redis_lock::Client& client) {
+  if (client.key("name") != client.key(std::string("name"))) return false;
   const redis_lock::Stats stats = client.stats();
   return stats.acquired + stats.contended + stats.timed_out + stats.released + stats.renewed +
                  stats.renewals_failed + stats.lost + stats.abandoned + stats.reconnects >

@@ -67,6 +67,45 @@ TEST(ClientConnects, OnceForAllItsCopiesAndOperations) {
       << "it closes with the last copy";
 }
 
+TEST(ClientKey, IsTheNameAfterTheNamespace) {
+  const std::string uri = "redis://127.0.0.1:1";  // never connects
+  EXPECT_EQ(Client{uri}.key("stock"), "stock");
+  const Client client{uri + "?namespace=shop:staging"};
+  EXPECT_EQ(client.key("stock"), "shop:staging:stock");
+  EXPECT_EQ(client.key(""), "shop:staging:");
+  EXPECT_EQ(client.key(std::string("a\0b", 3)), std::string("shop:staging:a\0b", 16));
+}
+
+TEST(ClientKey, NeitherAddsNorChangesAHashTag) {
+  const Client client{"redis+cluster://127.0.0.1:1?namespace=prod"};  // never connects
+  EXPECT_EQ(client.key("stock:{screws}"), "prod:stock:{screws}");
+  EXPECT_EQ(client.key("stock"), "prod:stock");
+}
+
+TEST(ClientKey, FollowsTheHandle) {
+  Client first{"redis://127.0.0.1:1?namespace=prod"};  // never connects
+  const Client second = std::move(first);
+  first = Client{"redis://127.0.0.1:1?namespace=staging"};
+  EXPECT_EQ(second.key("stock"), "prod:stock");
+  EXPECT_EQ(first.key("stock"), "staging:stock");
+}
+
+TEST(ClientKey, KeepsTheGuardedWritesOfEnvironmentsApart) {
+  const RedisServer server;
+  Redis redis{server.endpoint()};
+  for (const std::string environment : {"staging", "prod"}) {
+    const Client client{server.uri("command_timeout=1m&namespace=" + environment)};
+    Lock lock{client, "stock"};
+    const std::lock_guard guard{lock};
+    for (int attempt = 0; attempt < 2; ++attempt) {
+      lock.guarded_once(client.key("order:1"), 1min, "return redis.call('INCR', KEYS[1])",
+                        {client.key("shop:sold")}, {});
+    }
+    EXPECT_EQ(redis.string("GET", environment + ":shop:sold"), "1");
+    EXPECT_EQ(redis_lock::Cache(client, "shop:").get("sold"), "1");
+  }
+}
+
 TEST(DistantServer, HoldsALockOverNewConnections) {
   const RedisServer server{Transport::tcp, {"--requirepass", "secret"}, "secret"};
   Proxy proxy{server.endpoint(), Transport::tcp};

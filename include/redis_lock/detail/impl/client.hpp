@@ -4,6 +4,7 @@
 
 #include <memory>
 #include <string>
+#include <string_view>
 #include <utility>
 
 #include <redis_lock/client.hpp>
@@ -14,6 +15,7 @@
 #include <redis_lock/detail/lock/entry_points.hpp>
 #include <redis_lock/detail/lock/lock_state.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/uri.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/endpoint.hpp>
@@ -45,6 +47,10 @@ REDIS_LOCK_DEFINITION Client::Client(const char* uri)
 
 REDIS_LOCK_DEFINITION Client::~Client() {
   if (state_) state_->entry_points().keep_alive_if_exiting(state_);
+}
+
+REDIS_LOCK_DEFINITION std::string Client::key(std::string_view name) const {
+  return detail::in_namespace(state_->endpoint(), std::string(name));
 }
 
 REDIS_LOCK_DEFINITION Stats Client::stats() const { return state_->counters()->snapshot(); }
