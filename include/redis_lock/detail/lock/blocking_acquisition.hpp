@@ -156,7 +156,7 @@ class BlockingAcquisition : Pinned {
     }
     const auto message =
         error_prefix(operation_name_, dispatcher_.name());  // while the object exists
-    if (acquired_at_) (void)state_.release(state_.latest_lease, true);
+    if (acquired_at_) (void)state_.stop_renewing_and_release(state_.latest_lease, true);
     if (std::exchange(leave_gate_guard_.gate, nullptr)) state_.leave_gate_without_lock(true);
     if (ExitState::is_other_thread_exiting() && !is_in_callback_) {
       const auto now = Time::clock::now();

@@ -47,26 +47,10 @@ struct RenewalFailure {
   }
 };
 
-/// The part of a Lease that describes its loss: the reason, the latest renewal failure, and the
-/// stop token through which the application learns of the loss. Safe to share between threads.
-class LossState {
+/// The part of a Lease that the report of its loss needs: the latest renewal failure, and the stop
+/// token through which the application learns of the loss. Safe to share between threads.
+class LossReport {
  public:
-  /// Records that the lock is lost for this reason. Keeps the earlier reason, if there is one.
-  void record_loss(LossReason reason) noexcept {
-    auto none = LossReason::none;
-    reason_.compare_exchange_strong(none, reason);
-  }
-  /// Returns the recorded reason for the loss, or `none` if no loss is recorded. Does not check
-  /// whether the lease has expired.
-  [[nodiscard]] LossReason recorded_loss_reason() const noexcept { return reason_; }
-  /// Returns whether a loss is recorded. Does not check whether the lease has expired.
-  [[nodiscard]] bool is_lost() const noexcept { return recorded_loss_reason() != LossReason::none; }
-  /// Returns whether Redis has replied that the key is gone, or has another holder.
-  [[nodiscard]] bool is_loss_confirmed_by_server() const noexcept {
-    return recorded_loss_reason() == LossReason::taken ||
-           recorded_loss_reason() == LossReason::gone;
-  }
-
   /// Records the failure of a renewal that was sent at `sent`. `was_cut_short` is true if the
   /// renewal was cut short because a lease ran out.
   void record_renewal_failure(const Failure& why, Time sent, bool was_cut_short) noexcept {
@@ -119,10 +103,9 @@ class LossState {
   }
 
  private:
-  std::atomic<LossReason> reason_{LossReason::none};  // set once
-  mutable std::mutex mutex_;                          // guards all below
-  std::optional<RenewalFailure> renewal_failure_;     // nothing unless the latest renewal failed
-  std::shared_ptr<void> stop_source_;                 // null if no caller has asked for a token
+  mutable std::mutex mutex_;                       // guards all below
+  std::optional<RenewalFailure> renewal_failure_;  // nothing unless the latest renewal failed
+  std::shared_ptr<void> stop_source_;              // null if no caller has asked for a token
   void (*request_stop_)(void* source) noexcept = nullptr;
 };
 
@@ -132,7 +115,7 @@ struct Notification {
   /// calls on_lost.
   Event event;
   /// The lease, which owns the text that `event.id` refers to. If it is null, `id` owns that text.
-  std::shared_ptr<const LossState> lease{};
+  std::shared_ptr<const LossReport> lease{};
   std::string id{}, message{};   // storage for the string views in `event`
   std::optional<Error> error{};  // passed to on_error after the event, if set
 };
@@ -182,7 +165,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   /// Makes all dispatchers with the same `owner` share ThreadPool::max_threads_per_tag threads.
   /// Otherwise a MultiLock that loses all its locks would start a thread for each.
-  void share_thread_limit(const void* owner) noexcept { task_tag_ = owner; }
+  void share_thread_limit(const void* owner) noexcept { thread_limit_group_ = owner; }
 
   /// Calls on_event on this thread. If another callback of this lock object is running or queued,
   /// or an earlier event is still missing, queues the event for a callback thread instead.
@@ -336,7 +319,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   /// Stops the token of a lost lease, if it has one, without waiting for queued or running
   /// callbacks. The request runs the application's std::stop_callbacks, which may block. So it gets
   /// a thread of its own: on the I/O loop, it would delay the renewals of other locks.
-  void request_stop_async(const std::shared_ptr<const LossState>& lease) noexcept {
+  void request_stop_async(const std::shared_ptr<const LossReport>& lease) noexcept {
     if (!lease || !lease->has_stop_source()) return;
     if (!callback_threads_) return lease->request_stop();
     has_posted_stop_request_ = true;
@@ -434,7 +417,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     if (!can_deliver_next() || std::exchange(is_delivery_posted_, true)) return;
     guard.unlock();
     if (!callback_threads_) return deliver_queued();
-    callback_threads_->post(task_tag_,
+    callback_threads_->post(thread_limit_group_,
                             [self = weak_from_this().lock()] { self->deliver_queued(); });
   }
   /// Delivers queued notifications until none is ready. Locks mutex_ itself.
@@ -449,8 +432,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   const bool uses_deferred_unlock_;  // Options::deferred_unlock
   const CallingThread this_thread_{};
   const std::shared_ptr<ThreadPool> callback_threads_;
-  /// The tag under which deliveries are posted to the ThreadPool.
-  std::atomic<const void*> task_tag_{this};
+  /// The tag under which deliveries are posted to the ThreadPool: see share_thread_limit().
+  std::atomic<const void*> thread_limit_group_{this};
   /// Whether request_stop_async() has posted a task. Its address identifies these tasks.
   std::atomic<bool> has_posted_stop_request_{false};
   mutable std::mutex mutex_;                // guards all below

@@ -153,7 +153,7 @@ struct LocalState {
   /// Takes over the lock that the previous holder has handed off, and returns the time from which
   /// the caller holds it. Returns nothing if there was no hand-off. If the lease is lost or too
   /// short to rely on, releases the lock in Redis and returns nothing. `may_block` is passed on to
-  /// release().
+  /// stop_renewing_and_release().
   [[nodiscard]] std::optional<Time> accept_handoff(bool may_block) {
     if (!std::exchange(is_handoff_pending, false)) return std::nullopt;
     const auto now = Time::clock::now();
@@ -162,7 +162,7 @@ struct LocalState {
       return now;
     }
     try {
-      (void)release(latest_lease, may_block);
+      (void)stop_renewing_and_release(latest_lease, may_block);
     } catch (const std::exception&) {  // no thread held it, so none needs the error
     }
     return std::nullopt;
@@ -291,13 +291,13 @@ struct LocalState {
       reported->dispatcher->notify({Event::Kind::released, {}, reported->id, held_for});
     return is_passed;
   }
-  /// Stops the renewals of `lease`, and releases it. Returns `released` or `lost`, or nothing if
-  /// the result will be reported later. If `may_block` is false, the backend leaves the wait for
-  /// Redis to another thread, if it can. Throws Error if the release fails.
-  std::optional<Event::Kind> release(const LeasePtr& lease, bool may_block) {
+  /// Returns `released` or `lost`, or nothing if the result will be reported later. If `may_block`
+  /// is false, the backend leaves the wait for Redis to another thread, if it can. Throws Error if
+  /// the release fails.
+  std::optional<Event::Kind> stop_renewing_and_release(const LeasePtr& lease, bool may_block) {
     stop_renewing(*lease);
     try {
-      return backend.release(lease, reused_state, may_block);
+      return backend.send_release(lease, reused_state, may_block);
     } catch (const Failure& failure) {
       throw error_of("unlock", dispatcher->name(), failure);
     } catch (const std::exception&) {  // out of memory

@@ -12,12 +12,44 @@
 #include <vector>
 
 #include <redis_lock/detail/protocol/limits.hpp>
-#include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
+
+/// The names of the Redis keys that one kind of acquisition uses. An empty name means that the key
+/// is not used.
+struct Keys {
+  /// What is acquired: a Lock, the write lock or a read lock of a SharedLock, or a permit of a
+  /// Semaphore.
+  enum class Kind : unsigned char { lock, writing, reading, permit };
+
+  /// The key that records the holders. For a Lock or a write lock, it is a string with the holder's
+  /// id. For a read lock or a permit, it is a sorted set of ids, scored by the ends of their
+  /// leases.
+  std::string lock;
+  /// The list on which waiters block in BLPOP. A release pushes an element to wake one of them.
+  std::string signal;
+  /// The counter that holds the latest fencing token. Empty without fencing.
+  std::string fence{};
+  Kind kind = Kind::lock;
+  /// For a write lock, the set of readers. For a read lock, the writer gate. Otherwise empty.
+  std::string opposite_holders_key{};
+  /// For a SharedLock, the list on which a writer that has closed the writer gate waits. The last
+  /// reader pushes an element when it releases.
+  std::string readers_gone_signal{};
+  /// For a read lock or a permit, the largest number of ids in the set, as decimal text. Not a key.
+  std::string capacity{};
+
+  /// Returns whether the holders of this kind are kept in a sorted set: true for a read lock or a
+  /// permit.
+  [[nodiscard]] static constexpr bool uses_sorted_set(Kind kind) noexcept {
+    return kind == Kind::reading || kind == Kind::permit;
+  }
+  /// Returns whether `lock` names a sorted set, as it does for a read lock or a permit.
+  [[nodiscard]] bool uses_sorted_set() const noexcept { return uses_sorted_set(kind); }
+};
 
 /// The key prefixes of a SharedLock and a Semaphore. Each key is a prefix followed by the name.
 namespace shared_prefix {

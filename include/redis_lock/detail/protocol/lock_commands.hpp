@@ -1,6 +1,6 @@
 #pragma once
 
-// The keys of a lock, and the script calls that release, extend, reset and guard it.
+// The script calls that release, extend, reset and guard a lock.
 
 #include <algorithm>
 #include <optional>
@@ -13,44 +13,12 @@
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
 #include <redis_lock/event.hpp>
 #include <redis_lock/reply.hpp>
 
 namespace redis_lock::detail {
-
-/// The names of the Redis keys that one kind of acquisition uses. An empty name means that the key
-/// is not used.
-struct Keys {
-  /// What is acquired: a Lock, the write lock or a read lock of a SharedLock, or a permit of a
-  /// Semaphore.
-  enum class Kind : unsigned char { lock, writing, reading, permit };
-
-  /// The key that records the holders. For a Lock or a write lock, it is a string with the holder's
-  /// id. For a read lock or a permit, it is a sorted set of ids, scored by the ends of their
-  /// leases.
-  std::string lock;
-  /// The list on which waiters block in BLPOP. A release pushes an element to wake one of them.
-  std::string signal;
-  /// The counter that holds the latest fencing token. Empty without fencing.
-  std::string fence{};
-  Kind kind = Kind::lock;
-  /// For a write lock, the set of readers. For a read lock, the writer gate. Otherwise empty.
-  std::string opposite_holders_key{};
-  /// For a SharedLock, the list on which a writer that has closed the writer gate waits. The last
-  /// reader pushes an element when it releases.
-  std::string readers_gone_signal{};
-  /// For a read lock or a permit, the largest number of ids in the set, as decimal text. Not a key.
-  std::string capacity{};
-
-  /// Returns whether the holders of this kind are kept in a sorted set: true for a read lock or a
-  /// permit.
-  [[nodiscard]] static constexpr bool uses_sorted_set(Kind kind) noexcept {
-    return kind == Kind::reading || kind == Kind::permit;
-  }
-  /// Returns whether `lock` names a sorted set, as it does for a read lock or a permit.
-  [[nodiscard]] bool uses_sorted_set() const noexcept { return uses_sorted_set(kind); }
-};
 
 /// A value that is computed under a lock, as by Cache. A wait for that lock also ends when the
 /// value appears in Redis.
@@ -114,8 +82,9 @@ enum class ScriptResult {
 [[nodiscard]] inline ScriptCall release_call(const Keys& keys, std::string_view id,
                                              std::string_view signal_expire,
                                              std::string_view kept_for = {}) {
-  const auto& [lock, signal, fence, kind, opposite_holders_key, drained, capacity] = keys;
-  const auto& woken = kind == Keys::Kind::reading ? drained : signal;
+  const auto& [lock, signal, fence, kind, opposite_holders_key, readers_gone_signal, capacity] =
+      keys;
+  const auto& woken = kind == Keys::Kind::reading ? readers_gone_signal : signal;
   if (keys.uses_sorted_set())
     return {
         &set_release_script, {lock, woken, opposite_holders_key}, {id, signal_expire, kept_for}};
@@ -160,7 +129,8 @@ template <class Link>
 /// `signal_expire` is the lifetime in milliseconds of a signal that wakes a waiter.
 [[nodiscard]] inline ScriptCall reset_call(const Keys& keys, std::string_view signal_expire,
                                            std::optional<std::string_view> holder = {}) {
-  const auto& [lock, signal, fence, kind, opposite_holders_key, drained, capacity] = keys;
+  const auto& [lock, signal, fence, kind, opposite_holders_key, readers_gone_signal, capacity] =
+      keys;
   if (holder) {
     const auto release = release_call(keys, *holder, signal_expire);
     return {&reset_holder_script,
@@ -169,8 +139,12 @@ template <class Link>
   }
   if (kind == Keys::Kind::lock) return {&reset_script, {lock, signal}, {signal_expire}};
   if (keys.uses_sorted_set())
-    return {&reset_set_script, {lock, signal, opposite_holders_key, drained}, {signal_expire}};
-  return {&reset_set_script, {opposite_holders_key, signal, lock, drained}, {signal_expire}};
+    return {&reset_set_script,
+            {lock, signal, opposite_holders_key, readers_gone_signal},
+            {signal_expire}};
+  return {&reset_set_script,
+          {opposite_holders_key, signal, lock, readers_gone_signal},
+          {signal_expire}};
 }
 
 /// Frees the lock in Redis, whoever holds it, and wakes waiters. If `holder` is given, frees only
