@@ -15,7 +15,6 @@
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
-#include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>
 
