@@ -169,6 +169,7 @@ class Error : public std::system_error {
  private:
   friend class detail::Failure;
   bool is_transient_ = false;  // see Failure::is_transient(const Error&)
+  bool is_temporary_ = false;  // see Failure::is_temporary(const Error&)
 };
 
 }  // namespace redis_lock

@@ -22,6 +22,12 @@ class OnceCommand : public CommandTest {
     return until_signalled() + "; " + counting(status);
   }
   [[nodiscard]] std::size_t runs() const { return content_of(file("runs")).size() / 2; }
+  /// Lets the slow() job end. Returns whether its marker is then sent several times.
+  [[nodiscard]] bool finishes_job_and_retries_marker(const Proxy& proxy) const {
+    const auto before = proxy.seen("EVAL");
+    go();
+    return eventually([&] { return proxy.seen("EVAL") >= before + 3; });
+  }
 
   const std::string marker = "once:" + name, its_lock = "lock:once:" + name;
 };
@@ -99,8 +105,13 @@ TEST_F(OnceCommand, LostLockStoresNoMarker) {
 }
 
 TEST_F(OnceCommand, ReportsThatTheMarkerIsNotStored) {
-  const auto script = "redis-cli -s " + server.endpoint().unix_socket + " config set maxmemory 1";
-  EXPECT_EQ(status_of(once({}, script)), 69);
+  Proxy proxy{server.endpoint()};
+  auto command = start(once({}, slow()), proxy.uri());
+  ASSERT_TRUE(exists("ready"));
+  redis.command("CONFIG", "SET", "maxmemory", 1);
+  ASSERT_TRUE(finishes_job_and_retries_marker(proxy));
+  command.kill(SIGTERM);
+  EXPECT_EQ(command.exit_code(), 69);
   EXPECT_THAT(err(), HasSubstr("\"the-lock\" has run, but may run again in this period"));
   EXPECT_THAT(err(), HasSubstr("OOM"));
   EXPECT_FALSE(redis.exists(its_lock));
@@ -112,6 +123,21 @@ TEST_F(OnceCommand, RetriesTheMarkerWhileTheLeaseLasts) {
   ASSERT_TRUE(exists("ready"));
   proxy.inject("EVAL", Fault::lose_request, 5);
   go();
+  EXPECT_EQ(command.exit_code(), 0);
+  EXPECT_TRUE(redis.exists(marker));
+}
+
+TEST_F(OnceCommand, RetriesTheMarkerAfterAFailedSnapshot) {
+  Proxy proxy{server.endpoint()};
+  auto command = start(once({}, slow()), proxy.uri());
+  ASSERT_TRUE(exists("ready"));
+  const auto data = redis.command("CONFIG", "GET", "dir").elements.at(1).text;
+  std::filesystem::create_directories(data + "/dump.rdb/in the way");
+  redis.command("CONFIG", "SET", "save", "3600 1");
+  redis.command("BGSAVE");
+  ASSERT_TRUE(eventually([&] { return redis.command("DEL", marker).is_error(); }));
+  EXPECT_TRUE(finishes_job_and_retries_marker(proxy));
+  redis.command("CONFIG", "SET", "stop-writes-on-bgsave-error", "no");
   EXPECT_EQ(command.exit_code(), 0);
   EXPECT_TRUE(redis.exists(marker));
 }

@@ -167,6 +167,23 @@ TEST_F(CallOnce, RetriesItsMarkerWhileAnotherScriptIsSlow) {
   }
 }
 
+TEST_F(CallOnce, RetriesItsMarkerWhileRedisIsOutOfMemory) {
+  const RedisServer server;
+  Proxy proxy{server.endpoint()};
+  Redis admin{server.endpoint()};
+  std::future<void> repair;
+  const auto job = [&] {
+    admin.command("CONFIG", "SET", "maxmemory", 1);
+    repair = std::async(std::launch::async, [&, before = proxy.seen("EVAL")] {
+      EXPECT_TRUE(eventually([&] { return proxy.seen("EVAL") >= before + 3; }));
+      admin.command("CONFIG", "SET", "maxmemory", 0);
+    });
+  };
+  EXPECT_TRUE(call_once(proxy.uri("retry_for=0"), name, 60s, job));
+  repair.get();
+  EXPECT_TRUE(admin.exists(marker));
+}
+
 TEST_F(CallOnce, GivesUpItsMarkerWhenTheLeaseEnds) {
   RedisServer server;
   const auto kill_redis = [&] { server.kill(); };

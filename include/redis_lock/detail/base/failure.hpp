@@ -17,7 +17,11 @@ namespace redis_lock::detail {
 /// that context when the failure reaches the application.
 class Failure : public std::runtime_error {
  public:
-  enum class Kind { final, transient };  // transient: may succeed on a new connection
+  enum class Kind {
+    final,
+    transient,        // may succeed on a new connection
+    write_suspension  // the server refuses writes until it has disk space or memory again
+  };
 
   Failure(errc code, const std::string& text, Kind kind = Kind::final)
       : std::runtime_error(text), code_(code), kind_(kind) {}
@@ -30,17 +34,26 @@ class Failure : public std::runtime_error {
   [[nodiscard]] Failure deep_copy() const { return with_message(what()); }
   /// Returns whether the operation may succeed if it is retried on a new connection.
   [[nodiscard]] bool is_transient() const noexcept { return kind_ == Kind::transient; }
+  /// Returns whether the cause may end, even if that takes longer than retry_for. After such a
+  /// failure, the writes that finish a holder's work are retried: the release, without which the
+  /// lock stays taken, and the marker of call_once(), without which the job runs again.
+  [[nodiscard]] bool is_temporary() const noexcept { return kind_ != Kind::final; }
 
   /// Returns this failure as the application sees it. `context` names the operation and the lock.
   [[nodiscard]] Error to_error(const std::string& context) const {
     Error error{code_, context + what()};
     error.is_transient_ = is_transient();
+    error.is_temporary_ = is_temporary();
     return error;
   }
   /// Returns whether `error` was made from a transient Failure. Its code does not show that:
   /// errc::server_error stands for LOADING as well as for NOPERM.
   [[nodiscard]] static bool is_transient(const Error& error) noexcept {
     return error.is_transient_;
+  }
+  /// Returns whether `error` was made from a Failure for which is_temporary() is true.
+  [[nodiscard]] static bool is_temporary(const Error& error) noexcept {
+    return error.is_temporary_;
   }
 
  private:

@@ -3,6 +3,7 @@
 // Definitions of once.hpp. Completed work is recorded in a marker key, which is stored and awaited
 // like a Cache value.
 
+#include <algorithm>
 #include <chrono>
 #include <functional>
 #include <optional>
@@ -56,16 +57,19 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
 
 REDIS_LOCK_DEFINITION void Once::store_marker(const std::function<bool()>& should_give_up) {
   // Giving up after retry_for would make the job run twice, although no other caller can begin it
-  // yet. If the lease has no expiry, the retries end after the length of the default lease.
-  const auto give_up_at =
-      state().options().expire == no_expiry ? after(Time::clock::now(), Options{}.expire) : never;
+  // yet. So the retries end with the lease. But the lease may never end: it may have no expiry, and
+  // a server that is out of memory still renews it. The retries then end at `give_up_at`.
+  const bool has_expiry = state().options().expire != no_expiry;
+  auto give_up_at = after(Time::clock::now(), Options{}.expire);
+  if (has_expiry) give_up_at = std::max(give_up_at, to_library_time(expires_at()));
   for (Backoff pauses;;) {
     try {
       return store(id(), period_);
     } catch (const Error& error) {
-      if (!Failure::is_transient(error)) throw;
+      if (!Failure::is_temporary(error)) throw;
       sleep_until(Time::clock::now() + pauses.next(), nullptr);  // retry_for may be 0
-      if (!owns_lock() || Time::clock::now() >= give_up_at) throw;
+      const bool may_last_forever = !has_expiry || !Failure::is_transient(error);
+      if (!owns_lock() || (may_last_forever && Time::clock::now() >= give_up_at)) throw;
       if (should_give_up && should_give_up()) throw;
     }
   }

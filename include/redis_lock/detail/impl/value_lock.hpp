@@ -113,7 +113,7 @@ class Once : public ValueLock {
   [[nodiscard]] Turn await_turn(const std::stop_token& token);
 #endif
   /// Stores the marker for `period`, with the id of this acquisition as its value. Throws like
-  /// Lock::guarded_set(), but retries a transient error for as long as the lease lasts. If
+  /// Lock::guarded_set(), but retries a temporary error for as long as the lease lasts. If
   /// `should_give_up` is not empty, it is called after each failed attempt, which can take
   /// Endpoint::retry_for. If it returns true, the error of that attempt is thrown.
   void store_marker(const std::function<bool()>& should_give_up = {});

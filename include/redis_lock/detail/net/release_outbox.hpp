@@ -100,8 +100,7 @@ class ReleaseOutbox : Pinned {
       } else {
         runner_.pool().give_back(std::exchange(last, nullptr));
       }
-      if (failure.is_transient() || is_write_suspension(failure.what()))
-        send_after_attempt(std::move(last), *target, lease);
+      if (failure.is_temporary()) send_after_attempt(std::move(last), *target, lease);
       throw;
     }
   }

@@ -64,7 +64,7 @@ inline constexpr std::array known_errors{
     // The server cannot save its data, and refuses all writes: SET, BLPOP, extensions and releases.
     // That lasts until its disk has room again, which is usually longer than retry_for, so the
     // administrator must know immediately. A renewal is still retried until the lease expires, as
-    // after any error. A release stays queued: see is_write_suspension().
+    // after any error. So are a release and a marker: see Failure::is_temporary().
     KnownError{"MISCONF", ErrorClass::final},
 
     // The server is out of memory, which only other clients can change. Releases and extensions
@@ -165,12 +165,23 @@ inline constexpr std::array known_errors{
   return is_redirect ? " (a cluster needs redis+cluster://)" : "";
 }
 
+/// Returns whether the error with this text refuses all writes until the server has disk space
+/// (MISCONF) or memory (OOM) again. The command or script has written nothing. An ordinary
+/// operation reports these errors immediately, but see Failure::is_temporary().
+[[nodiscard]] inline bool is_write_suspension(std::string_view error_text) {
+  const auto text = without_script_wrapper(error_text);
+  return begins_with(text, "MISCONF ") || begins_with(text, "OOM ");
+}
+
 /// Converts an error reply to a Failure with the same text. An error about credentials gives a
 /// final authentication_failed. Any other gives server_error, which is transient if
-/// classify_error() says so. A final server_error may have advice appended.
+/// classify_error() says so, and temporary if is_write_suspension() does. A final server_error may
+/// have advice appended.
 [[nodiscard]] inline Failure failure_of(const Reply& error) {
   const auto error_class = classify_error(error.text);
   if (error_class == ErrorClass::credentials) return {errc::authentication_failed, error.text};
+  if (is_write_suspension(error.text))
+    return {errc::server_error, error.text, Failure::Kind::write_suspension};
   if (error_class == ErrorClass::final) return {errc::server_error, error.text + advice_on(error)};
   return {errc::server_error, error.text, Failure::Kind::transient};
 }
@@ -178,14 +189,6 @@ inline constexpr std::array known_errors{
 /// Returns whether the reply is an error that classify_error() classifies as worth a retry.
 [[nodiscard]] inline bool is_transient_error(const Reply& reply) {
   return reply.is_error() && classify_error(reply.text) == ErrorClass::transient;
-}
-
-/// Returns whether the error with this text refuses all writes until the server has disk space
-/// (MISCONF) or memory (OOM) again. The command or script has written nothing. These errors are
-/// final, but a release that gets one is resent, because the lock would stay taken for its lease.
-[[nodiscard]] inline bool is_write_suspension(std::string_view error_text) {
-  const auto text = without_script_wrapper(error_text);
-  return begins_with(text, "MISCONF ") || begins_with(text, "OOM ");
 }
 
 /// The text of the failure to open a socket when the process has no descriptor left.

@@ -208,7 +208,7 @@ class PendingRelease : Pinned {
       on_release_confirmed(is_repeated ? ScriptResult::ok : result);
     } catch (const Failure& failure) {
       on_failure(failure);
-      if (is_write_suspension(failure.what())) return Outcome::refused;
+      if (failure.is_temporary()) return Outcome::refused;
     } catch (const std::exception&) {  // no memory for the text
     }
     return Outcome::ended;
