@@ -223,6 +223,22 @@ TEST_F(MovingSlot, IsFollowedByGuardedWritesAndTokens) {
   EXPECT_EQ(other.fencing_token(), 2U);
 }
 
+TEST_F(MovingSlot, CostsNoNewConnection) {
+  const Client patient{fleet().uri("command_timeout=20s")};
+  Lock lock{patient, name, leased_for(600s)};
+  const auto move_twice = [&] {
+    migrate();
+    EXPECT_FALSE(lock.locked());
+    std::swap(source, target);
+    migrate();
+    EXPECT_TRUE(acquired(lock).guard);
+    EXPECT_TRUE(eventually([&] { return !value_of(key); }));
+    std::swap(source, target);
+  };
+  for (int round = 0; round < 3; ++round) move_twice();
+  EXPECT_EQ(patient.stats().reconnects, 0U);
+}
+
 // Half-migrated: a key that is still there is at the source, any other at the target.
 
 TEST_F(MovingSlot, HalfMovedProtectsALockWhereverItIs) {
@@ -548,6 +564,20 @@ TEST(JoiningMaster, IsPartOfALaterListingAndReset) {
   has_joined = true;
   EXPECT_THAT(listed(client), ElementsAre("a", "b"));
   EXPECT_EQ(redis_lock::reset_all(client), 2U);
+}
+
+TEST(EndlessRedirects, AreRetriedWithABackOffUntilRetryForHasElapsed) {
+  std::atomic<int> port{0}, reads{0};
+  const FakeServer master{FakeServer::each_command([&](const Command& command) -> std::string {
+    if (command.front() == "CLUSTER") return "*1\r\n" + slots_at(port);
+    ++reads;
+    return "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
+  })};
+  port = master.endpoint().port;
+  Lock lock{"redis+cluster://" + address_of(master.endpoint()) + "?retry_for=300", "job"};
+  EXPECT_THAT(message_of<Error>([&] { return lock.locked(); }), HasSubstr("TRYAGAIN"));
+  EXPECT_GE(reads, 2);
+  EXPECT_LT(reads, 30);
 }
 
 /// The servers of a cluster are replaced, while the client has no reason to ask for others.

@@ -63,7 +63,7 @@ class PoolRules : public ::testing::Test {
     fail(std::move(connection), reply_timeout_failure());
   }
   [[nodiscard]] static Failure refusal(const char* text) {
-    return {redis_lock::errc::server_error, text, Failure::Kind::transient};
+    return retryable_failure_of({redis_lock::Reply::Kind::error, 0, text});
   }
   void refuse(Owned connection, const char* text) { fail(std::move(connection), refusal(text)); }
 
@@ -145,6 +145,23 @@ TEST_F(PoolRules, ARefusalThatNoOtherServerCouldMendSparesTheReservedConnection)
     ASSERT_TRUE(has_idle(Choice::reserved)) << text;
   }
   EXPECT_FALSE(waiting->is_interrupted());
+}
+
+TEST_F(PoolRules, ARedirectClosesNoConnection) {
+  for (const auto* const text : {"TRYAGAIN MOVED 1 a:1", "TRYAGAIN Multiple keys"}) {
+    refuse(open_working(), text);
+    EXPECT_TRUE(pool.take(0, Choice::unreserved)) << text;
+  }
+}
+
+TEST_F(PoolRules, ANewConnectionReplacesOneIdleConnectionButNotTheReservedOne) {
+  reserve_and_wait();
+  for (int i = 0; i < 2; ++i) pool.give_back(open_working());
+  pool.make_room_for_new_connection(0);
+  EXPECT_TRUE(has_idle(Choice::unreserved));
+  for (int i = 0; i < 2; ++i) pool.make_room_for_new_connection(0);
+  EXPECT_FALSE(has_idle(Choice::unreserved));
+  EXPECT_TRUE(has_idle(Choice::reserved));
 }
 
 TEST_F(PoolRules, ARefusalOfAllWritesCountsOnlyIfANewConnectionDoesBetter) {

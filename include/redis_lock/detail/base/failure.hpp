@@ -20,6 +20,7 @@ class Failure : public std::runtime_error {
   enum class Kind {
     final,
     transient,        // may succeed on a new connection
+    redirect,         // a healthy cluster node replies that the keys have moved, or are moving
     write_suspension  // the server refuses writes until it has disk space or memory again
   };
 
@@ -32,8 +33,12 @@ class Failure : public std::runtime_error {
   /// Returns a deep copy, for passing to another thread. An ordinary copy shares its text, which
   /// ThreadSanitizer reports as a race.
   [[nodiscard]] Failure deep_copy() const { return with_message(what()); }
-  /// Returns whether the operation may succeed if it is retried on a new connection.
-  [[nodiscard]] bool is_transient() const noexcept { return kind_ == Kind::transient; }
+  /// Returns whether the operation may succeed if it is retried on a new connection, or after a
+  /// redirect.
+  [[nodiscard]] bool is_transient() const noexcept {
+    return kind_ == Kind::transient || is_redirect();
+  }
+  [[nodiscard]] bool is_redirect() const noexcept { return kind_ == Kind::redirect; }
   /// Returns whether the cause may end, even if that takes longer than retry_for. After such a
   /// failure, the writes that finish a holder's work are retried: the release, without which the
   /// lock stays taken, and the marker of call_once(), without which the job runs again.

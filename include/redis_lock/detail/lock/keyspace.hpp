@@ -119,12 +119,6 @@ struct MovedKey {
   Reply reply;
 };
 
-/// Returns whether the reply shows that the cluster moved the key between two commands. That
-/// includes TRYAGAIN, because Redirector turns MOVED into TRYAGAIN.
-[[nodiscard]] inline bool shows_key_moved(const Reply& reply) {
-  return reply.is_error("TRYAGAIN") || is_about_a_moved_key(reply);
-}
-
 /// Frees a lock whose keys are split between two servers during a slot migration. No script can
 /// access all of the keys then, so this sends separate commands, which are redirected one by one.
 /// Returns a reply like that of the reset script: 1 if the lock was held, 0 if not, or an error.
@@ -204,7 +198,7 @@ void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& 
         std::vector<MovedKey> still;
         visit(connection, {each.key}, still);
         if (still.empty()) return 0;
-        throw Failure{errc::server_error, still.front().reply.text, Failure::Kind::transient};
+        throw retryable_failure_of(still.front().reply);
       });
     }
     const auto before = std::exchange(slot_map, perform(0, fetch_slot_map));

@@ -154,6 +154,7 @@ class AsyncOperation : Pinned {
       if (!connection_) connection_ = pool_.take(limits_.slot, Choice::unreserved);
     }
     if (connection_) return start_driver(now);
+    pool_.make_room_for_new_connection(limits_.slot);
     const auto by = std::min(retries_.begin_connecting(), give_up_at_);
     pending_connection_ =
         connector_->begin_connect_to_master(limits_.slot, by, loop_.waker_for(job_));
@@ -343,8 +344,7 @@ class AsyncOperation : Pinned {
       state_ = State::finished;
       return;
     }
-    // If no connection could be opened, another thread may have returned one to the pool.
-    may_use_pool_ = !connection_ || is_connection_limit(failure);
+    may_use_pool_ = RetryPolicy::may_retry_on_idle(failure, connection_.get());
     pool_.give_back(take_connection());
     pool_.give_back(std::move(ask_connection_));
     resend_.reset();

@@ -45,18 +45,21 @@ namespace redis_lock::detail {
 ///   - It comes back unusable, for example with replies pending that its next user could not skip.
 ///   - While it is idle, the server closes it, or a reply is missing for command_timeout.
 ///   - It is not reserved, and has been idle for a minute, or more than `max_idle` are idle.
+///   - It is idle and not reserved, and a caller opens a new connection instead of taking it.
 ///
-/// Two rules govern these cases:
+/// Three rules govern these cases:
 ///
 ///   1. A connection is judged by its own evidence, or by that of a sibling that has worked. A new
 ///      connection that stays silent says nothing about the open ones, because a balancer at its
-///      limit behaves like that. A timeout that a caller's deadline has brought forward, or a
-///      refusal that concerns one key, says nothing about the reserved connection. A refusal such
-///      as NOREPLICAS counts against it only if a new connection does better: see
-///      reserved_may_lead_to_old_master().
+///      limit behaves like that. A timeout that a caller's deadline has brought forward says
+///      nothing about the reserved connection. A refusal such as NOREPLICAS counts against it only
+///      if a new connection does better: see reserved_may_lead_to_old_master(). A redirect counts
+///      against no connection.
 ///   2. Probes vouch only for waits on the same server. A blocked waiter relies on the probes of
 ///      the reserved connection, and a new connection to the same address may reach another server.
 ///      So if the reserved connection is closed, the long waits on its server start again.
+///   3. The pool does not grow while it has idle connections that callers pass over, for whatever
+///      reason. Each new connection replaces one of them: see make_room_for_new_connection().
 ///
 /// Closing loses no release: those that are unconfirmed go to Hooks::resend.
 ///
@@ -110,12 +113,26 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
                : nullptr;
   }
 
+  /// Closes one idle connection to the server of `slot`, or to any server if the slot's owner is
+  /// unknown. Spares the reserved connections. Call it before opening a connection, which then finds
+  /// a free descriptor even if the process is at its limit.
+  void make_room_for_new_connection(Slot slot) {
+    const auto server = topology_.presumed_server_of(slot);
+    const auto fits = [&](const Connection& one) {
+      return !one.is_reserved() && (server == Address{} || one.server() == server);
+    };
+    const auto replaced = idle_.take(fits).connection;
+    if (!replaced) return;
+    (void)read_arrived_replies(*replaced);
+    resend(replaced->take_unanswered_releases());
+  }
+
   /// Judges `failed`, on which an attempt has ended with `failure`, and closes the siblings that
   /// probably have the same fault, because each would cost an operation the same failure. The
   /// caller keeps `failed`, and may still pipeline a release on it. give_back() carries out the
   /// verdict.
   void report_failure(Connection& failed, const Failure& failure) {
-    if (!failure.is_transient() || failed.cancelled()) return;
+    if (!failure.is_transient() || failure.is_redirect() || failed.cancelled()) return;
     const bool is_timeout = failure.code() == errc::timed_out;
     const bool is_early =
         is_timeout && (failed.is_deadline_timeout(failure) || !is_overdue(failed));

@@ -49,6 +49,7 @@ class OperationRunner final : private Redirector {
       return pool_.take(limits.slot, limits.is_for_holder ? Choice::any : Choice::unreserved);
     };
     const auto connect = [&] {
+      pool_.make_room_for_new_connection(limits.slot);
       return connector_->connect(limits.slot, retries.begin_connecting(), limits.cancellation);
     };
     auto connection = take_idle();
@@ -74,12 +75,11 @@ class OperationRunner final : private Redirector {
           reserved_may_lead_to_old_master =
               connection && pool_.reserved_may_lead_to_old_master(*connection, failure);
           if (const auto last = retries.on_failure(failure, connection.get())) throw Failure{*last};
-          takes_idle = !connection || is_connection_limit(failure);
+          takes_idle = RetryPolicy::may_retry_on_idle(failure, connection.get());
         }
         pool_.give_back(std::exchange(connection, nullptr));
         ExitState::wait_for_possible_exit(limits.cancellation);
         sleep_until(retries.next_attempt_at(), limits.cancellation);
-        // If no connection could be opened, another thread may have returned one to the pool.
         if (takes_idle) connection = take_idle();
       }
     } catch (...) {  // including std::bad_alloc and the unwinding of pthread_cancel()

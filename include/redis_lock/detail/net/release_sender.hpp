@@ -73,8 +73,7 @@ class ReleaseDriver final : public BatchDriver {
       } else if (release->accept_reply_or_fall_back(reply)) {
         outcome = release->on_reply(reply, release->may_be_repeat_send());
       }
-      if (outcome == PendingRelease::Outcome::refused)
-        refusal.emplace(errc::server_error, reply.text, Failure::Kind::transient);
+      if (outcome == PendingRelease::Outcome::refused) refusal = retryable_failure_of(reply);
       (outcome == PendingRelease::Outcome::ended ? ended_ : to_resend_).add(sent_.take());
     }
     if (refusal) throw Failure{*refusal};  // there may have been a failover

@@ -67,8 +67,8 @@ class RetryPolicy {
 
   /// Records a failed attempt. `connection` is the connection that it used, or null if none could
   /// be opened. Returns the failure with which the operation ends, or nothing if the operation
-  /// should be retried at next_attempt_at(). After a transient failure on a connection, usually
-  /// also marks the server as suspect in the Topology.
+  /// should be retried at next_attempt_at(). After a transient failure on a connection, other than a
+  /// redirect, usually also marks the server as suspect in the Topology.
   ///
   /// The operation ends if the failure is final, if it is cancelled, or if its deadline or
   /// `retry_for` has run out. It also ends if a server accepts a new connection but does not answer
@@ -78,10 +78,14 @@ class RetryPolicy {
     const auto now = Time::clock::now();
     // A wait that the Client itself has interrupted is retried, however short retry_for is.
     if (connection && connection->is_interrupted()) connecting_since_ = give_up_at_ = never;
+    // The first redirect is followed immediately. Further ones count like failures of a new
+    // connection, with a back-off and a time limit, because two servers may point at each other.
+    if (failure.is_redirect())
+      connecting_since_ = std::exchange(was_redirected_, true) ? now : never;
     const bool is_new = connecting_since_ != never;
     const bool is_cancelled = limits_.cancellation && limits_.cancellation->requested();
     const bool is_timeout = failure.code() == errc::timed_out;
-    if (connection && failure.is_transient() && !is_cancelled &&
+    if (connection && failure.is_transient() && !failure.is_redirect() && !is_cancelled &&
         !connection->is_deadline_timeout(failure)) {
       topology_.mark_suspect(connection->server());
       if (is_timeout && !topology_.can_fail_over()) connector_.require_ping();
@@ -105,6 +109,14 @@ class RetryPolicy {
     return out_of_time && (!connection || is_timeout) && last_failure_ ? last_failure_ : error;
   }
 
+  /// Returns whether the attempt after `failure` may take an idle connection. Usually it must open
+  /// a new one, because the idle ones may share the fault of `connection`. If no connection could
+  /// be opened, another thread may have returned one to the pool.
+  [[nodiscard]] static bool may_retry_on_idle(const Failure& failure,
+                                              const Connection* connection) {
+    return !connection || is_connection_limit(failure) || failure.is_redirect();
+  }
+
   /// Returns the time of the next attempt: now if a pooled connection failed, or after a back-off
   /// if a new one failed. Call it once for each failed attempt.
   [[nodiscard]] Time next_attempt_at() {
@@ -120,6 +132,7 @@ class RetryPolicy {
   RetryTimer retry_timer_;
   /// When the current attempt began to connect, or `never` if it uses a pooled connection.
   Time connecting_since_ = never;
+  bool was_redirected_ = false;  // whether any attempt has ended with a redirect
   /// When `retry_for` runs out. It is `never` until an attempt on a new connection has failed.
   Time give_up_at_ = never;
   /// The latest informative failure of an earlier attempt, if there was one.

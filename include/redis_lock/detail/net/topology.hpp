@@ -311,7 +311,8 @@ class Topology : Pinned {
       const auto to = map.redirect_target(*redirection, asked);  // empty if the target is unknown
       // If the map lacks that server, forget the owner, so that the next operation refreshes the
       // map.
-      if (has_moved) map.set_owner(redirection->slot, map.id_of(to).empty() ? Address{} : to);
+      if (has_moved || to == Address{})
+        map.set_owner(redirection->slot, map.id_of(to).empty() ? Address{} : to);
       if (has_moved && !has_seen_moved_reply_.exchange(true) && on_change_) on_change_();
       if (has_moved || to == Address{}) {
         reply.text.insert(0, "TRYAGAIN ");

@@ -173,6 +173,26 @@ inline constexpr std::array known_errors{
   return begins_with(text, "MISCONF ") || begins_with(text, "OOM ");
 }
 
+/// Returns whether the error shows that a key migrated to another node while a script ran. A resent
+/// script either finds its keys together again, or is redirected. So this error is transient for a
+/// script that is safe to run twice, and final for any other script.
+[[nodiscard]] inline bool is_about_a_moved_key(const Reply& reply) {
+  return reply.is_error() && (contains_text(reply, "non local key") ||
+                              contains_text(reply, "during rehashing of the slot"));
+}
+
+/// Returns whether the reply shows that the cluster has moved a key, or is moving it. That includes
+/// TRYAGAIN, because Redirector turns MOVED into TRYAGAIN.
+[[nodiscard]] inline bool shows_key_moved(const Reply& reply) {
+  return reply.is_error("TRYAGAIN") || is_about_a_moved_key(reply);
+}
+
+/// Converts an error reply to a Failure that is retried, whatever classify_error() says.
+[[nodiscard]] inline Failure retryable_failure_of(const Reply& error) {
+  return {errc::server_error, error.text,
+          shows_key_moved(error) ? Failure::Kind::redirect : Failure::Kind::transient};
+}
+
 /// Converts an error reply to a Failure with the same text. An error about credentials gives a
 /// final authentication_failed. Any other gives server_error, which is transient if
 /// classify_error() says so, and temporary if is_write_suspension() does. A final server_error may
@@ -183,7 +203,7 @@ inline constexpr std::array known_errors{
   if (is_write_suspension(error.text))
     return {errc::server_error, error.text, Failure::Kind::write_suspension};
   if (error_class == ErrorClass::final) return {errc::server_error, error.text + advice_on(error)};
-  return {errc::server_error, error.text, Failure::Kind::transient};
+  return retryable_failure_of(error);
 }
 
 /// Returns whether the reply is an error that classify_error() classifies as worth a retry.
@@ -214,16 +234,7 @@ inline constexpr const char* descriptor_limit_message{
 /// as NOREPLICAS or BUSY, and not about the keys of one command.
 [[nodiscard]] inline bool refuses_all_keys(const Failure& failure) {
   return failure.code() == errc::server_error &&
-         classify_error(failure.what()) == ErrorClass::transient &&
-         !begins_with(without_script_wrapper(failure.what()), "TRYAGAIN");
-}
-
-/// Returns whether the error shows that a key migrated to another node while a script ran. A resent
-/// script either finds its keys together again, or is redirected. So this error is transient for a
-/// script that is safe to run twice, and final for any other script.
-[[nodiscard]] inline bool is_about_a_moved_key(const Reply& reply) {
-  return reply.is_error() && (contains_text(reply, "non local key") ||
-                              contains_text(reply, "during rehashing of the slot"));
+         classify_error(failure.what()) == ErrorClass::transient && !failure.is_redirect();
 }
 
 /// Returns whether a script was refused because a slot migration has split its keys between two
@@ -282,8 +293,7 @@ inline void expect_no_error(const Reply& reply) {
 /// transient, so the command may be sent again. Use this function only for commands that are safe
 /// to resend.
 inline void expect_reply(const Reply& reply, bool has_expected_type, const char* command) {
-  if (is_about_a_moved_key(reply))
-    throw Failure{errc::server_error, reply.text, Failure::Kind::transient};
+  if (is_about_a_moved_key(reply)) throw retryable_failure_of(reply);
   expect_no_error(reply);
   if (!has_expected_type) {
     throw Failure{errc::protocol_error, std::string("unexpected reply to ") + command};
