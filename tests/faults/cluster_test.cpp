@@ -206,6 +206,21 @@ TEST_F(MovingSlot, TakesItsHoldersWaitersAndReleasesAlong) {
   all.expect_holder_releases();
 }
 
+TEST_F(MovingSlot, IsFollowedByAReleaseWhoseConnectionThenCarriesAWait) {
+  const Client patient{fleet().uri("command_timeout=20s")};
+  Lock moving{patient, name, deferred(leased_for(600s))};
+  Lock blocker{client, name_at(source), leased_for(600s)}, blocked{patient, blocker.name()};
+  blocker.lock();
+  moving.lock();
+  EXPECT_FALSE(blocked.try_lock());  // leaves an idle connection beside the reserved one
+  migrate();
+  moving.unlock();
+  auto receiver = redis_lock_test::begin(blocked);
+  EXPECT_TRUE(eventually([&] { return !value_of(key); }));
+  blocker.unlock();
+  EXPECT_TRUE(receiver.get().guard);
+}
+
 TEST_F(MovingSlot, IsFollowedByGuardedWritesAndTokens) {
   Lock lock{client, name, fenced()}, other{Client{uri}, name, fenced()};
   lock.lock();

@@ -53,6 +53,12 @@ class PoolRules : public ::testing::Test {
     return found;
   }
 
+  [[nodiscard]] static ReleasePtr release() {
+    const auto keys = std::make_shared<const Keys>(Keys{"lock:a", "lock-signal:a"});
+    return std::make_unique<PendingRelease>(
+        std::make_shared<const ReleaseTarget>(ReleaseTarget{keys, "id", "1000"}), never);
+  }
+
   void fail(Owned connection, const Failure& failure) {
     pool.report_failure(*connection, failure);
     pool.give_back(std::move(connection));
@@ -208,18 +214,30 @@ TEST_F(PoolRules, AConnectionIsTrustedByItsLatestRequestAndNotByItsReturn) {
   EXPECT_TRUE(eventually([&] { return !has_idle(Choice::unreserved); }, 500ms));
 }
 
+TEST_F(PoolRules, ARefusedReleaseDoesNotStayWithTheWaiterThatReadsTheRefusal) {
+  for (const std::string refusal :
+       {"MOVED 1 a:1", "ASK 1 a:1", "TRYAGAIN", "BUSY", "LOADING", "NOREPLICAS", "CLUSTERDOWN",
+        "MISCONF no space", "OOM no memory", "NOSCRIPT"}) {
+    const auto connection = open_working();
+    connection->send_deferred_release(release());
+    const auto blpop =
+        connection->begin_exchange(Commands{}.add({"BLPOP", "b", "0"}), Time::clock::now());
+    sockets.back().peer_sends('-' + refusal + "\r\n");
+    Replies replies;
+    ASSERT_TRUE(eventually([&] {
+      EXPECT_FALSE(connection->advance_exchange(blpop, replies));
+      return resent.take() != nullptr;
+    })) << refusal;
+  }
+}
+
 TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
-  const auto release = [] {
-    const auto keys = std::make_shared<const Keys>(Keys{"lock:a", "lock-signal:a"});
-    return std::make_unique<PendingRelease>(
-        std::make_shared<const ReleaseTarget>(ReleaseTarget{keys, "id", "1000"}), never);
-  };
   auto connection = open_working();
   connection->send_deferred_release(release());
   sockets.back().peer_sends("-TRYAGAIN\r\n");
   connection->drain_by(never);
-  pool.give_back(std::move(connection));
   EXPECT_TRUE(resent.take());
+  pool.give_back(std::move(connection));
 
   connection = pool.take(0, Choice::unreserved);
   ASSERT_TRUE(connection) << "a refusal does not close the connection";

@@ -172,7 +172,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// until the server closes it. `connection` may be null.
   void give_back(std::unique_ptr<Connection> connection) noexcept try {
     if (!connection) return;
-    resend(connection->take_refused_releases());
+    connection->set_owner(*this);
     const auto now = Time::clock::now();
     const bool is_closing = connection->is_half_closed() && connection->is_in_sync();
     if (!is_closing && !may_stay_pooled(*connection)) return close(std::move(connection));
@@ -285,7 +285,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     };
     for (auto& idle : idle_.take_all(is_sibling)) close(std::move(idle.connection));
   }
-  void resend(ReleaseList releases) const noexcept {
+  void resend(ReleaseList releases) const noexcept override {
     if (releases.first()) hooks_.resend(std::move(releases));
   }
 
@@ -313,9 +313,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
 
   /// Reads the pending replies that have arrived. Returns false if the connection has failed.
   [[nodiscard]] bool read_arrived_replies(Connection& connection) const try {
-    if (!connection.has_pending_replies()) return true;
-    connection.receive_pending();
-    resend(connection.take_refused_releases());
+    if (connection.has_pending_replies()) connection.receive_pending();
     return true;
   } catch (const std::exception&) {  // the connection is closed, or out of memory
     return false;
@@ -379,7 +377,6 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
       reserved.receive_pending();
       reserved.receive();
       (void)reserved.next_reply(std::numeric_limits<Connection::ReplyNumber>::max());
-      resend(reserved.take_refused_releases());
       if (may_stay_pooled(reserved) && !is_overdue(reserved)) return idle;
     } catch (const Failure& failure) {
       if (is_connection_limit(failure)) reservations_.forget(reserved);

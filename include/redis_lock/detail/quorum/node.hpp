@@ -377,7 +377,6 @@ class Node : Pinned {
   /// attempts are still running. Otherwise marks the server as down, starts the back-off, and
   /// notifies all waiting callers.
   void on_connect_finished(ConnectJob& attempt, std::unique_ptr<Connection> opened) noexcept {
-    if (opened) opened->set_observer(health_);
     loop_->remove(attempt);
     std::set<std::shared_ptr<ConnectNotifier>> waiting;
     {
@@ -388,6 +387,8 @@ class Node : Pinned {
       if (!opened && !connect_jobs_.empty()) return;  // the other attempts decide
       const bool was_down = std::exchange(is_down_, !opened);
       if (opened) {
+        opened->set_observer(health_);
+        opened->set_owner(pool_);
         try {
           new_connections_.push_back(std::move(opened));
         } catch (const std::exception&) {  // out of memory: callers try again
