@@ -172,6 +172,35 @@ TEST_F(QuorumQueue, FormsAtTheSecondNodeWhileTheFirstIsFrozen) {
   EXPECT_TRUE(receiver.get().guard);
 }
 
+TEST_F(QuorumQueue, IsLeftIfTheFirstNodeFreezes) {
+  hold_on({0, 1, 2});
+  // With a name, as with a password, a new connection is open only once the node has replied.
+  QuorumLock waiter{nodes.clients("client_name=waiter&connect_timeout=500&command_timeout=500"),
+                    name};
+  auto receiver = begin(waiter);
+  ASSERT_TRUE(are_queued({1, 0, 0}));
+  nodes.server(0).pause();
+  release_on({2, 1});
+  EXPECT_TRUE(receiver.get().guard);
+  nodes.server(0).resume();
+}
+
+TEST_F(QuorumQueue, IsNotLeftIfTheFirstNodeIsOnlyFull) {
+  hold_on({0, 1, 2});
+  QuorumLock waiter{nodes.clients("client_name=waiter&connect_timeout=20s&command_timeout=20s"),
+                    name};
+  auto receiver = begin(waiter);
+  ASSERT_TRUE(are_queued({1, 0, 0}));
+  nodes.redis(0).say("CONFIG SET maxclients 1");
+  nodes.redis(1).reset_stats();
+  // The waiter's periodic read and the probe each need a second connection.
+  ASSERT_TRUE(eventually([&] { return !waiter.nodes()[0].works; }));
+  EXPECT_FALSE(eventually([&] { return nodes.redis(0).info("blocked_clients") == 0; }, 300ms));
+  EXPECT_EQ(nodes.redis(1).calls_of("blpop"), 0);
+  release_on({2, 1, 0});
+  EXPECT_TRUE(receiver.get().guard);
+}
+
 using QuorumConnections = QuorumQueue;
 
 TEST_F(QuorumConnections, ThatBrokeUnnoticedAreReplaced) {

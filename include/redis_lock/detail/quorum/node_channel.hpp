@@ -113,6 +113,12 @@ class NodeChannel {
       return Reachability::down;
     return connect_state_ == State::opening ? Reachability::connecting : Reachability::slow;
   }
+  /// Returns whether the latest failure suggests that the node is frozen or gone. A node that only
+  /// refuses new connections, for example at its maxclients, still serves the open ones.
+  [[nodiscard]] bool is_node_unreachable() const {
+    return failure && !is_connection_limit(*failure) &&
+           (failure->code() == errc::timed_out || failure->code() == errc::connection_failed);
+  }
   /// Returns the time at which to call connect() again if no notification arrives.
   [[nodiscard]] Time next_connect_at() const noexcept {
     return connection_ ? Time::min() : next_connect_at_;

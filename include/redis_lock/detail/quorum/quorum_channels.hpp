@@ -59,6 +59,9 @@ class QuorumChannels : Pinned {
             quorum.set_reachability(
                 i, link,
                 is_new ? channel->node.health().round_trips.shortest() : node.min_round_trip);
+            if (is_blocked && link == NodeView::Reachability::down &&
+                channel->is_node_unreachable())
+              quorum.waiter().abort_blpop();
             if (link != NodeView::Reachability::open) break;
           }
           channel->queue_next_request(lease, now);
