@@ -1,11 +1,20 @@
 # Every example says in its first comment what it prints. CTest runs it on a Redis of its own and
-# compares. The quickstart prints times, and checks its own outcome.
+# compares. The quickstart prints times, and checks its own outcome. All of them run in a namespace,
+# and Redis refuses every key outside it.
 
 # With rediss:// URIs where there is what they need, as the program redis-lock.
 set(redis_lock_compiled redis_lock::compiled)
 if(TARGET redis_lock::compiled_tls)
   set(redis_lock_compiled redis_lock::compiled_tls)
 endif()
+
+# redis_lock_example_test(<name> <target> [<source that says what the program prints>])
+function(redis_lock_example_test name target)
+  add_test(NAME example.${name}
+    COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run_with_redis.sh $<TARGET_FILE:${target}> ${ARGN})
+  set_tests_properties(example.${name} PROPERTIES LABELS example TIMEOUT 60
+    ENVIRONMENT REDIS_NAMESPACE=staging)
+endfunction()
 
 function(redis_lock_program name cxx_standard)
   set(target redis_lock_example_${name})
@@ -16,9 +25,7 @@ function(redis_lock_program name cxx_standard)
   if(TARGET redis_lock_warnings)
     target_link_libraries(${target} PRIVATE redis_lock_warnings)
   endif()
-  add_test(NAME example.${name}
-    COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run_with_redis.sh $<TARGET_FILE:${target}> ${ARGN})
-  set_tests_properties(example.${name} PROPERTIES LABELS example TIMEOUT 60)
+  redis_lock_example_test(${name} ${target} ${ARGN})
 endfunction()
 
 function(redis_lock_example name)
@@ -36,7 +43,7 @@ redis_lock_example(extend)
 redis_lock_example(errors)
 redis_lock_example(borrowed)
 redis_lock_example(quorum)
-set_tests_properties(example.quorum PROPERTIES ENVIRONMENT REDIS_SERVERS=3)
+set_property(TEST example.quorum APPEND PROPERTY ENVIRONMENT REDIS_SERVERS=3)
 
 # std::jthread and std::stop_token are C++20, and not every C++20 library has them.
 include(CheckCXXSourceCompiles)

@@ -13,6 +13,7 @@
 #include <memory>
 #include <mutex>
 #include <stdexcept>
+#include <string>
 
 #include <hiredis/hiredis.h>
 #include <redis_lock/redis_lock.hpp>
@@ -35,8 +36,9 @@ Context connect(const redis_lock::Endpoint& at) {
   return context;
 }
 
-long long number(const Context& context, const char* command) {
-  const Reply reply{static_cast<redisReply*>(redisCommand(context.get(), command))};
+long long number(const Context& context, const char* command, const std::string& key) {
+  const Reply reply{
+      static_cast<redisReply*>(redisCommand(context.get(), "%s %s", command, key.c_str()))};
   if (!reply || reply->type != REDIS_REPLY_INTEGER) throw std::runtime_error{command};
   return reply->integer;
 }
@@ -45,18 +47,24 @@ long long number(const Context& context, const char* command) {
 
 int main(int argc, char** argv) try {
   using namespace std::chrono_literals;
-  const auto context = connect(redis_lock::Endpoint::parse(redis_url(argc, argv)));
+  const auto endpoint = redis_lock::Endpoint::parse(redis_url(argc, argv));
+  const auto context = connect(endpoint);
+  const redis_lock::Client client{endpoint};  // only builds keys, and so never connects
+  const auto counter = client.key("example:counter");
 
   auto options = redis_lock::Options::without_renewal();
   options.expire = 10s;
+  options.key_prefix = client.key(options.key_prefix);
+  options.signal_prefix = client.key(options.signal_prefix);
+  options.fence_prefix = client.key(options.fence_prefix);
   redis_lock::Lock lock{context.get(), "example:borrowed", options};
   {
     std::lock_guard guard{lock};
     std::cout << "held, lease of 10 s\n";
-    std::cout << "counter: " << number(context, "INCR example:counter") << '\n';
+    std::cout << "counter: " << number(context, "INCR", counter) << '\n';
   }
   if (!lock.locked()) std::cout << "released\n";
-  std::cout << "keys removed: " << number(context, "DEL example:counter") << '\n';
+  std::cout << "keys removed: " << number(context, "DEL", counter) << '\n';
 } catch (const std::exception& error) {
   std::cerr << "borrowed: " << error.what() << '\n';
   return 1;

@@ -48,7 +48,7 @@ class Prices {
   }
 
  private:
-  redis_lock::Cache cache_;  // stores the price under the key shop:price
+  redis_lock::Cache cache_;  // stores the price under client.key("shop:price")
   Database& db_;
   redis_lock::Options options_;
   redis_lock::CacheTerms terms_;

@@ -2,6 +2,7 @@
 # Runs a program against a Redis of its own: a private redis-server behind a temporary Unix socket,
 # given to the program as REDIS_URL and stopped afterwards. Exit status: the program's own.
 # With REDIS_SERVERS=n there are n of them, which stand in REDIS_URLS, with spaces between.
+# With REDIS_NAMESPACE=name the URIs have that namespace, and the servers refuse all keys outside it.
 # With SOURCE, compares what the program prints with what its source says it prints.
 #
 #   run_with_redis.sh PROGRAM [SOURCE]
@@ -29,13 +30,21 @@ if ! command -v redis-server >/dev/null; then
   exit 1
 fi
 
+namespace=${REDIS_NAMESPACE-}
+parameters=${namespace:+?namespace=$namespace}
+if [ -n "$namespace" ]; then
+  set -- --user default on nopass "~$namespace:*" +@all
+else
+  set --
+fi
+
 REDIS_URLS=
 count=0
 while [ "$count" -lt "${REDIS_SERVERS:-1}" ]; do
   count=$((count + 1))
   socket=$directory/redis-$count.sock
   redis-server --port 0 --unixsocket "$socket" --dir "$directory" \
-    --save '' --appendonly no >"$directory/redis-$count.log" 2>&1 &
+    --save '' --appendonly no "$@" >"$directory/redis-$count.log" 2>&1 &
   server=$!
   servers="$servers $server"
   tries=0
@@ -48,10 +57,10 @@ while [ "$count" -lt "${REDIS_SERVERS:-1}" ]; do
     fi
     sleep 0.1
   done
-  REDIS_URLS="$REDIS_URLS unix://$socket"
+  REDIS_URLS="$REDIS_URLS unix://$socket$parameters"
 done
 
-export REDIS_URL="unix://$directory/redis-1.sock" REDIS_URLS
+export REDIS_URL="unix://$directory/redis-1.sock$parameters" REDIS_URLS
 status=0
 if [ -z "$source" ]; then
   "$program" || status=$?

@@ -37,11 +37,13 @@ std::pair<std::string, std::string> read(redis_lock::SharedLock& catalogue,
 }
 
 /// Stores both parts in one script, so that a crash cannot leave one old part and one new part.
-void build(redis_lock::SharedLock& catalogue, redis_lock::Cache& data) {
+void build(const redis_lock::Client& client, redis_lock::SharedLock& catalogue,
+           redis_lock::Cache& data) {
   const std::unique_lock writing{catalogue};  // excludes all readers and other writers
   const int version = std::stoi(data.get("articles").value_or("0")) + 1;
   catalogue.guarded_eval("redis.call('MSET', KEYS[1], ARGV[1], KEYS[2], ARGV[1])",
-                         {"catalogue:articles", "catalogue:prices"}, {std::to_string(version)});
+                         {client.key("catalogue:articles"), client.key("catalogue:prices")},
+                         {std::to_string(version)});
   std::cout << "version " << version << " is built\n";
 }
 
@@ -54,11 +56,12 @@ int main(int argc, char** argv) try {
   redis_lock::Options options;
   options.expire = 500ms;  // how long a crashed reader or writer delays the others
   redis_lock::SharedLock catalogue{client, "catalogue", options};
-  redis_lock::Cache data{client, "catalogue:"};  // get("prices") reads the key catalogue:prices
+  // data.get("prices") reads the key client.key("catalogue:prices").
+  redis_lock::Cache data{client, "catalogue:"};
   const auto [articles, prices] = read(catalogue, data);
   shown.run("INSERT INTO shown VALUES (?, ?)", articles, prices);
   std::cout << "articles of version " << articles << ", prices of version " << prices << '\n';
-  build(catalogue, data);
+  build(client, catalogue, data);
 } catch (const std::exception& error) {
   std::cerr << "shared: " << error.what() << '\n';
   return 1;

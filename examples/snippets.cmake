@@ -5,15 +5,18 @@
 # `client`, and may call the functions below; all of these are compiled as one file, as most of the
 # compiler's time goes into the headers; those that begin with "// C++20" as another, in that standard. The compiler
 # reports mistakes with the line of the document. Those with Asio are left out where it is missing.
+#
+# Snippets with a guarded write name keys of their own, so they are also run, in a namespace like the
+# examples. They form a third file, in C++17. They must use `client`, and none of the functions below.
 
 file(GLOB documents CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/README.md ${PROJECT_SOURCE_DIR}/docs/*.md)
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${documents})
 
 set(fence "```")
 set(includes "")
-foreach(standard IN ITEMS 17 20)
-  set(functions_${standard} "")
-  set(uses_${standard} "")
+foreach(group IN ITEMS 17 20 with_keys)
+  set(functions_${group} "")
+  set(uses_${group} "")
 endforeach()
 set(programs "")
 set(count 0)
@@ -51,14 +54,16 @@ foreach(document IN LISTS documents)
       string(REPLACE ";" "" own_includes "${own_includes}")
       string(APPEND includes "${own_includes}")
       string(REGEX REPLACE "#include [^\n]*\n" "\n" snippet "${snippet}")
-      set(standard 17)
-      if(snippet MATCHES "^// C\\+\\+20")
-        set(standard 20)
+      set(group 17)
+      if(snippet MATCHES "guarded_(eval|once|set)\\(")
+        set(group with_keys)
+      elseif(snippet MATCHES "^// C\\+\\+20")
+        set(group 20)
       endif()
-      string(APPEND functions_${standard}
+      string(APPEND functions_${group}
         "static void snippet_${count}([[maybe_unused]] const redis_lock::Client& client) {{\n"
         "${place}${snippet}}}\n")
-      string(APPEND uses_${standard} "  snippet_${count}(client);\n")
+      string(APPEND uses_${group} "  snippet_${count}(client);\n")
     endif()
     string(REGEX MATCHALL "\n" newlines "${snippet}")
     list(LENGTH newlines passed)
@@ -66,12 +71,12 @@ foreach(document IN LISTS documents)
   endwhile()
 endforeach()
 message(STATUS "C++ snippets in README.md and docs/: ${count}")
-if(count EQUAL 0)
-  message(FATAL_ERROR "no C++ snippet was found")
+if(uses_with_keys STREQUAL "")
+  message(FATAL_ERROR "no C++ snippet with a guarded write was found")
 endif()
 
-foreach(standard IN ITEMS 17 20)
-  set(fragments ${CMAKE_CURRENT_BINARY_DIR}/snippets_${standard}.cpp)
+foreach(group IN ITEMS 17 20 with_keys)
+  set(fragments ${CMAKE_CURRENT_BINARY_DIR}/snippets_${group}.cpp)
   file(CONFIGURE OUTPUT ${fragments} CONTENT "#include <chrono>
 #include <cstdint>
 #include <functional>
@@ -91,20 +96,30 @@ bool more_work();
 void stop_working();
 std::string expensive_report();
 
-${functions_${standard}}
-void snippets_${standard}(const redis_lock::Client& client);
-void snippets_${standard}(const redis_lock::Client& client) {
-${uses_${standard}}}
+${functions_${group}}
+void snippets_${group}(const redis_lock::Client& client);
+void snippets_${group}(const redis_lock::Client& client) {
+${uses_${group}}}
 " @ONLY)
 
-  add_library(redis_lock_snippets_${standard} OBJECT ${fragments})
-  set_target_properties(redis_lock_snippets_${standard} PROPERTIES CXX_STANDARD ${standard} CXX_EXTENSIONS OFF)
-  target_link_libraries(redis_lock_snippets_${standard} PRIVATE ${redis_lock_compiled})
+  add_library(redis_lock_snippets_${group} OBJECT ${fragments})
+  string(REPLACE with_keys 17 standard ${group})
+  set_target_properties(redis_lock_snippets_${group} PROPERTIES CXX_STANDARD ${standard} CXX_EXTENSIONS OFF)
+  target_link_libraries(redis_lock_snippets_${group} PRIVATE ${redis_lock_compiled})
   if(TARGET redis_lock_warnings)
-    target_link_libraries(redis_lock_snippets_${standard} PRIVATE redis_lock_warnings)
+    target_link_libraries(redis_lock_snippets_${group} PRIVATE redis_lock_warnings)
   endif()
   # A snippet may have a client of its own, show what it is given without using it, and end with the lock held.
   set_source_files_properties(${fragments} PROPERTIES COMPILE_OPTIONS "-Wno-shadow;-Wno-unused-variable;-Wno-thread-safety-analysis")
 endforeach()
 target_sources(redis_lock_snippets_17 PRIVATE ${programs})
 target_compile_definitions(redis_lock_snippets_20 PRIVATE ${asio_coroutines})
+
+file(CONFIGURE OUTPUT run_snippets.cpp CONTENT "#include <redis_lock/client.hpp>
+void snippets_with_keys(const redis_lock::Client& client);
+int main() { snippets_with_keys(redis_lock::Endpoint::from_env()); }
+")
+add_executable(redis_lock_example_snippets ${CMAKE_CURRENT_BINARY_DIR}/run_snippets.cpp)
+set_target_properties(redis_lock_example_snippets PROPERTIES CXX_STANDARD 17 CXX_EXTENSIONS OFF)
+target_link_libraries(redis_lock_example_snippets PRIVATE redis_lock_snippets_with_keys ${redis_lock_compiled})
+redis_lock_example_test(snippets redis_lock_example_snippets)

@@ -22,14 +22,15 @@ using namespace std::chrono_literals;
 
 /// Takes `pieces` from the stock, once for each order. Returns false if the stock is too small.
 /// If this function throws, call it again for the same order.
-bool sell(redis_lock::Lock& stock, const std::string& order, int pieces) {
+bool sell(const redis_lock::Client& client, redis_lock::Lock& stock, const std::string& order,
+          int pieces) {
   constexpr auto take = R"(
     if tonumber(redis.call('GET', KEYS[1])) < tonumber(ARGV[1]) then return 0 end
     redis.call('DECRBY', KEYS[1], ARGV[1])
     return 1)";
   const std::lock_guard guard{stock};
-  const auto sold = stock.guarded_once("order:{screws}:" + order, 7 * 24h, take, {"stock:{screws}"},
-                                       {std::to_string(pieces)});
+  const auto sold = stock.guarded_once(client.key("order:{screws}:" + order), 7 * 24h, take,
+                                       {client.key("stock:{screws}")}, {std::to_string(pieces)});
   return sold.integer == 1;
 }
 
@@ -43,12 +44,12 @@ int main(int argc, char** argv) try {
   redis_lock::Lock stock{client, "screws"};
   {
     const std::lock_guard guard{stock};
-    stock.guarded_eval("redis.call('SET', KEYS[1], 100, 'NX')", {"stock:{screws}"});
+    stock.guarded_eval("redis.call('SET', KEYS[1], 100, 'NX')", {client.key("stock:{screws}")});
   }
   for (;;) {
     const auto [order, pieces] = db.row<2>("SELECT id, pieces FROM sale WHERE sold IS NULL");
     if (order == 0) break;
-    const bool sold = sell(stock, std::to_string(order), static_cast<int>(pieces));
+    const bool sold = sell(client, stock, std::to_string(order), static_cast<int>(pieces));
     db.run("UPDATE sale SET sold = ? WHERE id = ?", sold ? 1 : 0, order);
     std::cout << "order " << order << (sold ? ": sold\n" : ": sold out\n");
   }

@@ -69,8 +69,8 @@ redis_lock_recipe_without(invoice unique "number INTEGER UNIQUE" "number INTEGER
 redis_lock_recipe_without(leader condition " AND worker IS NULL\", worker" "\", worker")
 redis_lock_recipe_without(shared check "catalogue.throw_if_lost();" "")
 redis_lock_recipe_without(shared script [[catalogue.guarded_eval("redis.call('MSET', KEYS[1], ARGV[1], ]]
-  [[catalogue.guarded_set("catalogue:articles", std::to_string(version)); catalogue.guarded_eval("redis.call('SET', ]])
-redis_lock_recipe_without(stock once [[guarded_once("order:{screws}:" + order, 7 * 24h, ]] "guarded_eval(")
+  [[catalogue.guarded_set(client.key("catalogue:articles"), std::to_string(version)); catalogue.guarded_eval("redis.call('SET', ]])
+redis_lock_recipe_without(stock once [[guarded_once(client.key("order:{screws}:" + order), 7 * 24h, ]] "guarded_eval(")
 redis_lock_recipe_without(token discard "discard_token(cache, token);" "(void)discard_token;")
 redis_lock_recipe_without(transfer target_version "AND version = ?" "AND (version = ? OR id = 2)")
 redis_lock_recipe_without(worker condition " AND imported = 0\", file" "\", file")

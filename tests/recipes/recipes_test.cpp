@@ -2,6 +2,8 @@
 // before each statement to its database. There it dies, or another host takes over, or a reply is lost, or Redis restarts. Afterwards
 // the database, which keeps a record of its own, must be as if there had been no trouble.
 //
+// All programs run in a namespace. A key outside that namespace counts as damage, too.
+//
 // The same troubles must find the damage that a program does without one of its guards: see CMakeLists.txt.
 //
 // A longer run: REDIS_LOCK_STORMS=100 redis_lock_recipes_test. It has more combinations of two stopped hosts, and then hits three
@@ -34,6 +36,8 @@
 
 namespace redis_lock_test {
 namespace {
+
+const std::string key_namespace = "prod";
 
 struct Recipe {
   std::string program;
@@ -75,13 +79,20 @@ class Recipes : public ::testing::Test {
   }
   void start(Host& host, int stop_at = 0) {
     // Only a storm freezes Redis. Otherwise nothing may time out, however slow this machine is.
-    const auto uri = proxy_.uri(is_stormy_ ? "command_timeout=2s&retry_for=1m"
-                                           : "command_timeout=1m&connect_timeout=1m&retry_for=1m");
+    const auto* const timeouts =
+        is_stormy_ ? "&command_timeout=2s" : "&command_timeout=1m&connect_timeout=1m";
+    const auto uri = proxy_.uri("namespace=" + key_namespace + "&retry_for=1m" + timeouts);
     std::vector<std::string> words{"env", "STOP_AT=" + std::to_string(stop_at), "DATABASE=" + file_,
                                    RECIPES + recipe_.program, uri};
     const auto& argument = recipe_.arguments.at(host.is_first ? 0 : 1);
     if (!argument.empty()) words.push_back(argument);
     host.start(words, folder_.path() + "/output");
+  }
+  /// Runs the program once, without any trouble. Returns whether it has succeeded.
+  [[nodiscard]] bool succeeds() {
+    Host host;
+    start(host);
+    return eventually([&] { return host.has_ended(); }) && host.exit()->code == 0;
   }
   /// Starts the program. Returns true when it has stopped before this step, false when it has ended.
   [[nodiscard]] bool stops_at_step(Host& host, int step) {
@@ -112,6 +123,10 @@ class Recipes : public ::testing::Test {
     if (sqlite3_exec(database, sql.c_str(), add, &rows, nullptr) != SQLITE_OK)
       throw std::runtime_error(sql + ": " + sqlite3_errmsg(database));
     return rows;
+  }
+  /// Returns a new Client in the namespace of the programs.
+  [[nodiscard]] redis_lock::Client client() const {
+    return server_.uri("command_timeout=1m&namespace=" + key_namespace);
   }
 
   RedisServer server_{any_transport, {"--appendonly", "yes", "--appendfsync", "no"}};
@@ -145,7 +160,7 @@ class Recipes : public ::testing::Test {
       first.kill();
       proxy_.deliver_held();
       await_last_commands();
-      redis_lock::reset_all(server_.uri("command_timeout=1m"));  // as if its leases had ended
+      redis_lock::reset_all(client());  // as if its leases had ended
       run(second);
     }
     look();
@@ -268,9 +283,10 @@ class Recipes : public ::testing::Test {
   }
   /// Does what the end of a lease does to a Lock. The lease of a SharedLock must end by itself: its readers look at the clock.
   void end_lease() {
-    const redis_lock::Client client{server_.uri("command_timeout=1m")};
-    for (const auto& key : redis_.command("KEYS", "lock:*").elements)
-      redis_lock::Lock{client, key.text.substr(5)}.reset();
+    const auto resetter = client();
+    const auto prefix = resetter.key("lock:");
+    for (const auto& key : redis_.command("KEYS", prefix + '*').elements)
+      redis_lock::Lock{resetter, key.text.substr(prefix.size())}.reset();
   }
   /// Waits until the program has ended, or waits for a lock.
   void go_on(Host& host) {
@@ -305,6 +321,10 @@ class Recipes : public ::testing::Test {
     if (!damage_.empty()) return;
     const auto record = query(recipe_.query);
     if (record != recipe_.right) damage_ = trouble_ + ": the record is " + record;
+    for (const auto& key : redis_.command("KEYS", "*").elements) {
+      if (!key.text.starts_with(key_namespace + ':'))
+        damage_ = trouble_ + ": the key " + key.text + " is outside the namespace";
+    }
   }
   Redis redis_{server_.endpoint()};
   Proxy proxy_{server_.endpoint()};
@@ -347,7 +367,7 @@ TEST_F(Recipes, WorkerImportsOnce) { expect_no_damage_but_without({"condition"},
 TEST_F(Recipes, WaitingWorkerEndsOnSigterm) {
   const auto ends_within = [&](const std::string& program, std::chrono::milliseconds time) {
     begin({program, "", "", ""});
-    redis_lock::Lock held{server_.uri("command_timeout=1m"), "import"};
+    redis_lock::Lock held{client(), "import"};
     held.lock();
     Host host;
     start(host);
@@ -415,6 +435,13 @@ TEST_F(Recipes, RevokedTokenIsReplaced) {
 TEST_F(Recipes, ReadersShowNoHalves) {
   expect_no_damage_but_without(
       {"check", "script"}, {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
+}
+
+TEST_F(Recipes, ReadersSeeWhatTheWriterHasBuilt) {
+  begin({"shared", "", "", ""});
+  ASSERT_TRUE(succeeds());
+  ASSERT_TRUE(succeeds());
+  EXPECT_EQ(query("SELECT articles, prices FROM shown"), "0 0;1 1;");
 }
 
 TEST_F(Recipes, BillingChargesOnce) {
