@@ -1,5 +1,6 @@
 // Shares one access token among all hosts of a service. The provider chooses the token's lifetime,
 // and revokes a token when it issues the next one. A database stands in for the provider.
+// The optional second argument is the lifetime of its tokens in seconds, by default 3600.
 //
 // Prints:
 //   accepted, after 1 token request
@@ -17,8 +18,6 @@
 
 namespace {
 
-using namespace std::chrono_literals;
-
 struct Grant {
   std::string token;
   std::chrono::seconds expires_in;
@@ -28,7 +27,7 @@ struct Provider {
   Grant request_token() {
     ++token_requests;
     const auto [token] = db.row<1>("UPDATE provider SET token = token + 1 RETURNING token");
-    return {std::to_string(token), 3600s};
+    return {std::to_string(token), lifetime};
   }
   /// Returns false if the token is not valid, like the HTTP status 401.
   bool call(const std::string& token) {
@@ -36,16 +35,20 @@ struct Provider {
   }
 
   Database& db;
+  std::chrono::seconds lifetime;
   int token_requests = 0;
 };
 
 std::string get_token(redis_lock::Cache& cache, Provider& provider) {
+  using std::chrono::milliseconds;
   const auto request = [&] {
     const auto grant = provider.request_token();
-    return redis_lock::CacheEntry{grant.token, grant.expires_in - 30s};  // leaves time to use it
+    const auto margin = milliseconds{grant.expires_in} / 10;
+    cache.set("margin", std::to_string(margin.count()), grant.expires_in);  // for all hosts
+    return redis_lock::CacheEntry{grant.token, grant.expires_in - margin};  // leaves time to use it
   };
   redis_lock::CacheTerms terms;
-  terms.refresh_before = 5min;
+  terms.refresh_before = milliseconds{std::stoll(cache.get("margin").value_or("0"))};
   return cache.get_or_create("token", request, {}, terms);
 }
 
@@ -73,7 +76,7 @@ int main(int argc, char** argv) try {
       "CREATE TABLE IF NOT EXISTS provider(id INTEGER PRIMARY KEY, token INTEGER);"
       "INSERT OR IGNORE INTO provider VALUES (1, 0);"
       "CREATE TABLE IF NOT EXISTS outcome(accepted INTEGER);"};
-  Provider provider{db};
+  Provider provider{db, std::chrono::seconds{argc > 2 ? std::stoi(argv[2]) : 3600}};
   redis_lock::Cache cache{redis_lock::Client{redis_url(argc, argv)}, "provider:"};
   for (int call = 0; call < 2; ++call) {
     const bool is_accepted = call_provider(cache, provider);

@@ -432,6 +432,22 @@ TEST_F(Recipes, RevokedTokenIsReplaced) {
   expect_no_damage_but_without({"discard"}, recipe);
 }
 
+TEST_F(Recipes, TokenIsRefreshedOnlyNearTheEndOfItsLifetime) {
+  for (const int seconds : {3600, 300, 30}) {
+    SCOPED_TRACE(std::to_string(seconds) + " s");
+    begin({"token", "", "", "", {"", std::to_string(seconds)}});
+    ASSERT_TRUE(succeeds());
+    EXPECT_EQ(query("SELECT token FROM provider"), "1;");
+
+    Redis redis{server_.endpoint()};
+    const auto key = client().key("provider:token");
+    EXPECT_LE(redis.integer("PTTL", key), seconds * 900) << "the entry ends before the token";
+    ASSERT_EQ(redis.integer("PEXPIRE", key, seconds * 99), 1);  // less than a tenth is left
+    ASSERT_TRUE(succeeds());
+    EXPECT_EQ(query("SELECT token FROM provider"), "2;");
+  }
+}
+
 TEST_F(Recipes, ReadersShowNoHalves) {
   expect_no_damage_but_without(
       {"check", "script"}, {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
