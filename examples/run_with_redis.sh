@@ -2,7 +2,7 @@
 # Runs a program against a Redis of its own: a private redis-server behind a temporary Unix socket,
 # given to the program as REDIS_URL and stopped afterwards. Exit status: the program's own.
 # With REDIS_SERVERS=n there are n of them, which stand in REDIS_URLS, with spaces between.
-# With REDIS_NAMESPACE=name the URIs have that namespace, and the servers refuse all keys outside it.
+# With REDIS_NAMESPACE=name the URIs have that namespace, and Redis refuses all keys outside it.
 # With SOURCE, compares what the program prints with what its source says it prints.
 #
 #   run_with_redis.sh PROGRAM [SOURCE]

@@ -93,7 +93,7 @@ TEST(ClientKey, FollowsTheHandle) {
 TEST(ClientKey, KeepsTheGuardedWritesOfEnvironmentsApart) {
   const RedisServer server;
   Redis redis{server.endpoint()};
-  for (const std::string environment : {"staging", "prod"}) {
+  for (const std::string environment : {"app:staging", "app:prod"}) {
     const Client client{server.uri("command_timeout=1m&namespace=" + environment)};
     Lock lock{client, "stock"};
     const std::lock_guard guard{lock};
