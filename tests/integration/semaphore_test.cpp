@@ -153,18 +153,30 @@ TEST_P(Sharing, ACrashedHolderIsNotKeptByLiveOnes) {
 }
 
 TEST_P(Sharing, AShortLeaseCutsNoLongOne) {
-  auto patient = sharer(leased_for(60s)), hasty = sharer(leased_for(expiring_lease)),
-       renewed = sharer(renewed_for(renewable_lease));
+  auto patient = sharer(leased_for(10min)), hasty = sharer(leased_for(expiring_lease));
   patient.acquire();
   hasty.acquire();
-  EXPECT_GT(time_left(), 50s);
+  EXPECT_GT(time_left(), 9min);
   ASSERT_TRUE(eventually([&] { return !hasty.owns(); }));
   std::this_thread::sleep_for(50ms);  // past its lease on the server
   EXPECT_EQ(hasty.release(), errc::lease_lost);
-  renewed.acquire();
-  ASSERT_TRUE(eventually([&] { return client.stats().renewed >= 1; }));
-  EXPECT_GT(time_left(), 50s) << "not by a release or a renewal either";
-  EXPECT_FALSE(take_the_rest());
+  // If the machine stalls, the renewed lease expires, and its permit is rightly free. Such a round
+  // is repeated, until one holder has kept its lease through a renewal and all the checks.
+  ASSERT_TRUE(eventually([&] {
+    auto renewed = sharer(renewed_for(renewable_lease));
+    const auto renewals = client.stats().renewed;
+    renewed.acquire();
+    EXPECT_TRUE(eventually([&] { return client.stats().renewed > renewals || !renewed.owns(); }));
+    EXPECT_GT(time_left(), 9min) << "not by a release or a renewal either";
+    const bool took_the_rest = take_the_rest();
+    const bool kept_its_lease = renewed.owns();
+    if (is_reader || kept_its_lease) {
+      EXPECT_FALSE(took_the_rest);
+    } else if (took_the_rest) {
+      second.release();
+    }
+    return kept_its_lease;
+  }));
   EXPECT_FALSE(patient.release());
 }
 

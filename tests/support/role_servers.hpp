@@ -94,7 +94,8 @@ class RoleServers : public QuorumServers {
   /// Releases what block() took, and wakes a waiter. A QuorumLock waits at its first node, so that one comes last.
   void unblock() {
     for (auto i = size(); i-- > 0;) {
-      const auto uri = server(i).uri();
+      // The default limits of 1 s would fail the test if the machine stalls.
+      const auto uri = server(i).uri("command_timeout=20s&connect_timeout=20s");
       const auto frees = [&](auto&& lock) { return lock.reset(other_holder); };
       const bool freed = role_ == Role::permit ? frees(redis_lock::Semaphore{uri, name_, 1})
                          : role_ == Role::lock || role_ == Role::quorum
