@@ -1,5 +1,6 @@
-// A program without memory. In a program of its own, whose operator new fails on demand: at the n-th allocation of a
-// thread, for n = 1, 2, … until an operation runs through.
+// The library when memory runs out. These tests are a program of their own, because they replace
+// operator new with one that fails on demand. Most let the n-th allocation of a thread fail, for n
+// = 1, 2, …, until the operation completes without a failure.
 
 #include <cstdint>
 #include <cstdlib>
@@ -18,13 +19,14 @@ namespace {
 
 /// Which allocations of a thread fail.
 struct Plan {
-  long good = -1;           // how many succeed before; -1: all
-  bool fails_once = false;  // and those behind succeed again
+  long good = -1;           // how many succeed before the first failure; -1 means all
+  bool fails_once = false;  // whether the allocations after the failure succeed again
   bool has_failed = false;
 };
 thread_local Plan plan;
 thread_local bool is_spared = false;
-std::atomic<bool> others_fail{false};  // all threads that are not spared
+// Whether allocations fail on all threads but the spared ones.
+std::atomic<bool> others_fail{false};
 
 [[nodiscard]] bool fails() {
   if (others_fail.load(std::memory_order_relaxed) && !is_spared) return true;
@@ -73,23 +75,25 @@ namespace {
 
 using redis_lock::Cache;
 
+/// Whether only one allocation fails, or all from that one on.
 enum class Memory { short_once, gone };
 
-/// While it lives, this thread's allocations fail after so many.
+/// While this object lives, the calling thread's allocations fail after `good` have succeeded.
 class Shortage : redis_lock::detail::Pinned {
  public:
   Shortage(long good, Memory memory) { plan = {good, memory == Memory::short_once, false}; }
   ~Shortage() { plan = {}; }
 };
 
-/// Takes the place of EXPECT_TRUE during a shortage: that needs memory to report a failure, and ends it.
+/// Replaces EXPECT_TRUE during a Shortage. Reporting a failure allocates, so this function first
+/// ends the shortage.
 void expect_during_shortage(bool is_good, const char* what) {
   if (is_good) return;
   plan = {};
   ADD_FAILURE() << what;
 }
 
-/// While it lives, all allocations of other threads fail.
+/// While this object lives, all allocations of other threads fail.
 class ShortageElsewhere : redis_lock::detail::Pinned {
  public:
   ShortageElsewhere() {
@@ -99,14 +103,14 @@ class ShortageElsewhere : redis_lock::detail::Pinned {
   ~ShortageElsewhere() { others_fail = false; }
 };
 
-/// Runs `work` again and again, each time with one more allocation that succeeds, until none fails. Before, `prepare()`,
-/// and behind, `check()`.
+/// Runs `work` repeatedly, and lets one more allocation succeed each time, until none fails. Calls
+/// `prepare` before each run and `check` after it, both with enough memory.
 template <class Prepare, class Work, class Check>
 void at_each_allocation(const Prepare& prepare, const Work& work, const Check& check) {
   for (const auto memory : {Memory::short_once, Memory::gone}) {
     bool has_failed = true;
     for (long good = 0; has_failed && good < 5000; ++good) {
-      SCOPED_TRACE((memory == Memory::gone ? "all but the first " : "the one behind ") +
+      SCOPED_TRACE((memory == Memory::gone ? "all but the first " : "the one after ") +
                    std::to_string(good));
       prepare();
       {
@@ -127,7 +131,7 @@ void at_each_allocation(const Prepare& prepare, const Work& work, const Check& c
 
 inline void nothing() {}
 
-/// The ways to use a lock whose memory may give out.
+/// One operation on a lock. `before` prepares the lock, and `use` runs while memory is short.
 template <class AnyLock>
 struct Uses {
   const char* name;
@@ -198,15 +202,16 @@ class WithoutMemory : public ::testing::Test {
     }
   }
 
-  /// Checks that what was acquired has ended, and was counted once.
+  /// Checks that the statistics count each acquisition exactly once as released, lost or abandoned.
   void expect_balance() {
     EXPECT_TRUE(eventually([this] {
       const auto stats = clients.front().stats();
       return stats.acquired == stats.released + stats.lost + stats.abandoned;
     }));
   }
-  /// Checks that the lock works, as soon as the leases that may stay behind are over. What a closed connection has sent may
-  /// still run.
+  /// Checks that the lock can be acquired and released again. A failed operation may have left its
+  /// key behind, so the key is deleted first. That is repeated, because Redis may still run an
+  /// attempt that was sent on a connection which is now closed.
   void expect_works(AnyLock& lock) {
     std::error_code error;
     if (lock.owns_lock()) lock.unlock(error);
@@ -254,7 +259,7 @@ TYPED_TEST(WithoutMemory, ANewClientFailsAndTheNextWorks) {
         nothing,
         [&] {
           this->clients = this->servers.clients();
-          this->lock_with(each).lock();  // and destroys it
+          this->lock_with(each).lock();  // the temporary lock is destroyed while it is held
           this->clients.clear();
         },
         [&] {
@@ -273,7 +278,7 @@ TYPED_TEST(WithoutMemory, ATimedWaitFailsOrEnds) {
         nothing, [&] { expect_during_shortage(!lock.try_lock_for(5ms), "another holds it"); },
         [&] { EXPECT_FALSE(lock.owns_lock()); });
   }
-  this->servers.unblock();  // fails if it was taken
+  this->servers.unblock();  // throws if a wait has taken the lock from the other holder
 }
 
 TYPED_TEST(WithoutMemory, AFailedExtensionAssumesTheShorterLease) {
@@ -285,7 +290,7 @@ TYPED_TEST(WithoutMemory, AFailedExtensionAssumesTheShorterLease) {
         for (std::size_t i = 0; i < this->servers.size(); ++i)
           left.push_back(this->servers.redis(i).integer("PTTL", this->servers.key()));
         std::sort(left.begin(), left.end());
-        const milliseconds majority{left[left.size() / 2]};  // have it for so long
+        const milliseconds majority{left[left.size() / 2]};  // the lease that a majority has
         EXPECT_TRUE(lock.owns_lock());
         EXPECT_LE(lock.expires_at(), steady_clock::now() + majority + clock_error);
         this->expect_works(lock);
@@ -396,7 +401,7 @@ TEST_F(LockWithoutMemory, ALeaderLeadsAgainAfterwards) {
   {
     const ShortageElsewhere shortage;
     const auto begun = terms.load();
-    std::this_thread::sleep_for(600ms);  // the pause is of 200 ms at most: a campaign fails
+    std::this_thread::sleep_for(600ms);  // a Leader retries within 200 ms, so an attempt fails
     EXPECT_LE(terms, begun + 1);
   }
   const auto before = terms.load();
@@ -439,27 +444,27 @@ TEST(QuorumWithoutMemory, OpensConnectionsAfterwards) {
       const ShortageElsewhere shortage;
       EXPECT_FALSE(lock.try_lock(error));
       EXPECT_TRUE(error);
-      std::this_thread::sleep_for(time);  // those that connect go on trying, or begin to pause
+      std::this_thread::sleep_for(time);  // varies the state that the connections are in
     }
     EXPECT_TRUE(eventually([&] { return lock.try_lock(error); }));
   }
 }
 
-/// Cycles on servers of the test's own.
+/// Many cycles of lock() and unlock(), on servers of the test's own.
 class ManyCycles : public ::testing::TestWithParam<Role> {
  protected:
   /// Checks that neither memory nor connections grow with the number of cycles.
   void expect_no_growth(const char* name, const std::function<void()>& cycle) {
     SCOPED_TRACE(name);
     constexpr int settling = 300, cycles = 3000;
-    constexpr long long slack = 16 * 1024;  // of buffers and queues
+    constexpr long long slack = 16 * 1024;  // bytes, for buffers and queues
     for (int i = 0; i < settling; ++i) cycle();
     const auto before = bytes_in_use.load();
     const auto connected = servers.sum("connected_clients");
     for (int i = 0; i < cycles; ++i) cycle();
     EXPECT_TRUE(eventually([&] { return bytes_in_use <= before + slack; }))
         << bytes_in_use - before << " bytes more";
-    // The loop may have had one of its own to each node of a QuorumLock.
+    // The I/O loop may have opened a connection of its own to each node of a QuorumLock.
     const auto of_loop = GetParam() == Role::quorum ? static_cast<long long>(servers.size()) : 0;
     EXPECT_LE(servers.sum("connected_clients"), connected + of_loop);
   }
@@ -515,7 +520,7 @@ TEST(Allocations, OfOneCycleAreFew) {
     Lock lock{client, "a name that does not fit into a std::string itself", options};
     constexpr int count = 100;
     for (int i = 0; i < 2 * count; ++i) {
-      if (i == count) allocations = 0;  // its connection is warm
+      if (i == count) allocations = 0;  // count only once the connection is open
       lock.lock();
       lock.unlock();
     }

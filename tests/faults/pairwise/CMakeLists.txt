@@ -1,4 +1,5 @@
-# Trials: programs in ordinary circumstances. tests/run.sh pairwise runs all pairs, run.sh goes on.
+# The pairwise trials: a program that uses the library in combinations of ordinary circumstances.
+# `tests/run.sh pairwise` covers all pairs of circumstances, and run.sh searches for longer.
 find_path(ASIO_INCLUDE_DIR asio.hpp)
 mark_as_advanced(ASIO_INCLUDE_DIR)
 if(NOT ASIO_INCLUDE_DIR)
@@ -6,7 +7,7 @@ if(NOT ASIO_INCLUDE_DIR)
   return()
 endif()
 
-# They run with g++. Elsewhere, the program can be built by hand; run.sh does so with sanitizers.
+# Only the preset gcc builds the program by default. run.sh also builds it with the sanitizers.
 set(optional EXCLUDE_FROM_ALL)
 if(is_gcc AND CMAKE_BUILD_TYPE STREQUAL "Release" AND NOT is_sanitized AND NOT REDIS_LOCK_EVERY_COMPILER)
   set(optional "")
@@ -16,7 +17,7 @@ set_target_properties(redis_lock_trial PROPERTIES
   OUTPUT_NAME trial CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_trial PRIVATE
   redis_lock::compiled redis_lock_warnings redis_lock_test_support ${CMAKE_DL_LIBS})
-if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # of clang 14, it makes coroutines that cannot be assembled
+if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # clang 14 emits invalid assembly for coroutines
   target_compile_options(redis_lock_trial PRIVATE -fno-sanitize=function)
 endif()
 target_compile_definitions(redis_lock_trial PRIVATE $<$<BOOL:${is_sanitized}>:REDIS_LOCK_SANITIZED>)

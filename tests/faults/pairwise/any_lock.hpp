@@ -22,25 +22,29 @@
 
 namespace redis_lock_test::trials {
 
-/// A lock of any class of the library, and the ways to wait for it.
+/// One interface for all lock classes of the library, and for all ways of waiting for them.
 class AnyLock {
  public:
   using Guard = std::unique_lock<AnyLock>;
   using Limit = std::optional<milliseconds>;
-  /// Is called when a wait has ended, with the text of the error, if any.
+  /// The function that is called when a wait has ended. `error` is null unless the wait has failed.
   using Done = std::function<void(const char* error, Guard guard)>;
 
   virtual ~AnyLock() = default;
 
-  /// Blocks until it has the lock, and calls `work` with it. Returns false if it ended without the lock, but true if another
-  /// caller has done the work, which is what some classes are for.
+  /// Blocks until it has the lock, and calls `work` with the guard. Returns false if the wait ended
+  /// without the lock. With a Cache or call_once(), also returns true if another caller did the
+  /// work.
   virtual bool use(const Limit& limit, const std::stop_token* stop,
                    const std::function<void(Guard)>& work) = 0;
   virtual void unlock() {}
   [[nodiscard]] virtual bool owns_lock() const { return true; }
 
-  /// Leaves it to the guard of the library to unlock, behind the function that it was given to.
+  /// Makes unlock() do nothing. The library's own guard then releases the lock, after the
+  /// completion handler has returned.
   virtual void leave_guard() {}
+  /// These four start an asynchronous wait: with a callback, with an Asio handler, in an Asio
+  /// coroutine, and in a plain C++20 coroutine that resumes on the io_context.
   virtual redis_lock::Waiting wait(const Limit&, Done) { return {}; }
   virtual void wait_on(asio::io_context&, asio::cancellation_slot, Done) {}
   virtual void await_on(asio::io_context&, asio::cancellation_slot, Done) {}
@@ -50,7 +54,8 @@ class AnyLock {
   [[nodiscard]] Guard guard() { return Guard{*this, std::adopt_lock}; }
 };
 
-/// `Side` has the members of a lock: L itself, or its readers' side.
+/// An AnyLock for blocking waits on the class L. `Side` is the type whose lock() and unlock() are
+/// used: a reference to L, or Reading for the read lock of a SharedLock.
 template <class L, class Side = L&>
 class LockOf : public AnyLock {
  public:
@@ -75,7 +80,7 @@ class LockOf : public AnyLock {
   Side side_{lock_};
 };
 
-/// A coroutine for which no other waits.
+/// The result type of a coroutine that nothing awaits.
 struct Detached {
   struct promise_type {
     promise_type() {
@@ -93,17 +98,17 @@ struct Detached {
     void unhandled_exception() { std::terminate(); }
   };
 
-  /// Destroys those that are suspended. Their loop must not run.
+  /// Destroys all suspended coroutines. Their event loop must not be running.
   static void destroy_all() {
     while (!all.empty()) std::coroutine_handle<promise_type>::from_promise(**all.begin()).destroy();
   }
 
   static inline std::mutex mutex;
   static inline std::set<promise_type*>& all =
-      *new std::set<promise_type*>;  // until the last late call
+      *new std::set<promise_type*>;  // leaked, for calls during exit()
 };
 
-/// A lock that can be waited for without a thread.
+/// An AnyLock that also supports asynchronous waits.
 template <class L>
 class AsyncLockOf final : public LockOf<L> {
  public:
@@ -112,7 +117,7 @@ class AsyncLockOf final : public LockOf<L> {
   using typename AnyLock::Guard;
   using typename AnyLock::Limit;
 
-  /// Callbacks may still call what is below.
+  /// Destroys the lock first, because its callbacks may still use the members of this class.
   ~AsyncLockOf() override { this->owned_.reset(); }
 
   void unlock() override {
@@ -152,7 +157,8 @@ class AsyncLockOf final : public LockOf<L> {
   }
 
  private:
-  /// Begins when the loop runs it: the lock may be gone by then.
+  /// The body of await_on(). It starts only when the event loop runs it, and the lock may have been
+  /// destroyed by then. `life` has expired in that case.
   static asio::awaitable<void> await(AsyncLockOf* self, std::weak_ptr<void> life,
                                      asio::cancellation_slot slot, Done done) {
     std::exception_ptr error;
@@ -165,7 +171,8 @@ class AsyncLockOf final : public LockOf<L> {
     }
     finish(done, error, any(self, guard));
   }
-  /// If the guard is empty, `self` may be gone.
+  /// Converts the library's guard into a Guard. If `guard` is empty, `self` may have been
+  /// destroyed.
   [[nodiscard]] static Guard any(AsyncLockOf* self, std::unique_lock<L>& guard) {
     if (!guard) return {};
     if (!self->leaves_guard_) guard.release();
@@ -184,10 +191,11 @@ class AsyncLockOf final : public LockOf<L> {
   bool leaves_guard_ = false;
 };
 
-/// Whether the wait of this thread, once it has the lock, does what others wait for. A refresh does not.
+/// Whether this thread produces the value that the other callers wait for, once it has the lock.
+/// False if the thread only takes the lock of a Cache value.
 inline thread_local bool makes_value = true;
 
-/// A lock around a function that the library calls.
+/// An AnyLock for Cache, call_once() and Leader, which hold the lock around a function themselves.
 class CallLock final : public AnyLock {
  public:
   using Call = std::function<void(const Limit& limit, const std::function<void()>& work)>;
@@ -203,6 +211,8 @@ class CallLock final : public AnyLock {
   const Call call_;
 };
 
+/// Returns a lock for the factor "class", whose value is `kind`. With several clients, returns a
+/// QuorumLock.
 inline std::unique_ptr<AnyLock> make_lock(const std::string& kind,
                                           const std::vector<redis_lock::Client>& clients,
                                           const std::string& name,
@@ -217,8 +227,8 @@ inline std::unique_ptr<AnyLock> make_lock(const std::string& kind,
     return std::make_unique<AsyncLockOf<Semaphore>>(client, name, std::size_t{1}, options);
   if (kind == "reading")
     return std::make_unique<LockOf<SharedLock, Reading>>(client, name, options);
-  if (kind ==
-      "Cache") {  // one caller makes the value; now and then, one refreshes it under its lock
+  if (kind == "Cache") {
+    // One caller computes the value. Every third untimed caller only takes the value's lock.
     const auto uses = std::make_shared<std::atomic<int>>(0);
     return std::make_unique<CallLock>([=](const Limit& limit, const Work& work) {
       Cache cache{client, ""};
@@ -232,10 +242,10 @@ inline std::unique_ptr<AnyLock> make_lock(const std::string& kind,
       if (limit) terms.max_wait = *limit;
 #ifdef REDIS_LOCK_VERSION
       const auto make = [&work](const redis_lock::Lock& lock) {
-        if (lock.owns_lock()) work();  // not after max_wait
+        if (lock.owns_lock()) work();  // after max_wait, the function runs without the lock
         return "value";
       };
-#else  // an earlier library, on which the search is tried
+#else  // for running the trials on a version before 0.9
       const auto make = [&work] { return work(), "value"; };
 #endif
       static_cast<void>(cache.get_or_create(name, 1min, make, options, terms));
@@ -245,7 +255,7 @@ inline std::unique_ptr<AnyLock> make_lock(const std::string& kind,
     return std::make_unique<CallLock>(
         [=](const Limit&, const Work& work) { call_once(client, name, 1min, work, options); });
   }
-  if (kind == "Leader") {  // for one term
+  if (kind == "Leader") {  // leads for one term
     return std::make_unique<CallLock>([=](const Limit&, const Work& work) {
       std::promise<void> term;
       std::atomic<bool> has_led{false};

@@ -9,11 +9,14 @@
 
 namespace redis_lock_test::trials {
 
-/// The children that the program forks in the midst of its steps. Not safe to share between threads.
+/// The child processes that the program forks between its steps, with forks=each_step. Not
+/// thread-safe.
 class Children {
  public:
-  /// Forks, unless it has done so twice at this step. The child has no connection of its parent and does not own `held`, which may be
-  /// null. It takes a lock by these Clients, or by new ones if there are none, and destroys what is static.
+  /// Forks, at most twice for each `step`. The child checks that it has no connection of its
+  /// parent, and that it does not own the lock `held`, which may be null. If the trial has no
+  /// trouble, it acquires another lock through `clients`, or through new Clients if that list is
+  /// empty. It then exits, which runs the static destructors.
   void fork_at(const std::string& step, const std::vector<redis_lock::Client>& clients,
                const AnyLock* held) {
     if (++times_[step] > 2) return;
@@ -23,12 +26,12 @@ class Children {
     sigset_t none;
     sigemptyset(&none);
     ::pthread_sigmask(SIG_SETMASK, &none, nullptr);
-    ::alarm(60);  // if its parent is killed
+    ::alarm(60);  // ends the child even if its parent is killed
     if (has_connection()) fault("child", "has a connection of its parent, at " + step);
     if (held != nullptr && held->owns_lock()) fault("child", "owns its parent's lock");
     if (place.trouble == "none") take_lock(clients);
 #ifdef REDIS_LOCK_SANITIZED
-    ::_exit(0);  // what the other threads had is leaked
+    ::_exit(0);  // the leak checker would report the memory of the parent's other threads
 #else
     std::exit(0);
 #endif
@@ -48,7 +51,7 @@ class Children {
 
  private:
   [[nodiscard]] static bool has_connection() {
-    if (place.is_quorum && place.holds_another) return false;  // the program has one of its own
+    if (place.is_quorum && place.holds_another) return false;  // the trial's own check has one open
     for (int descriptor = 3; descriptor < 400; ++descriptor) {
       sockaddr_storage peer{};
       socklen_t size = sizeof peer;
@@ -68,7 +71,7 @@ class Children {
   }
 
   std::map<std::string, int> times_;
-  std::map<pid_t, std::string> children_;  // and their steps
+  std::map<pid_t, std::string> children_;  // each child, and the step at which it was forked
 };
 
 }  // namespace redis_lock_test::trials

@@ -12,10 +12,11 @@
 #include "support/redis.hpp"
 #include "watch.hpp"
 
-/// The processes that use the library.
+/// The processes that use the library: the program, its rival, and the one that loads the scripts.
 namespace redis_lock_test::trials {
 
-/// What the program has for as long as the factor "home" says. The locks go first.
+/// The program's Clients and locks. The factor "home" says where this object lives. The locks are
+/// destroyed before the Clients.
 struct Home {
   std::vector<redis_lock::Client> clients;
   std::vector<std::unique_ptr<AnyLock>> locks;
@@ -25,7 +26,7 @@ struct Home {
   }
 };
 
-/// One wait for a lock, which user code may begin again.
+/// One wait for a lock. With code=again, the user code starts the same Wait several times.
 struct Wait {
   Wait(Object& of, std::string lock_name, int number)
       : object(of), name(std::move(lock_name)), index(number) {}
@@ -34,18 +35,18 @@ struct Wait {
   const std::string name;
   const int index;
   std::atomic<Time> begun{Time{}};
-  std::atomic<int> times{0}, ended{0};  ///< how often it was begun, and has ended
+  std::atomic<int> times{0}, ended{0};  ///< how often the wait has begun, and has ended
   std::atomic<bool> is_cancelled{false};
   std::stop_source stop;
   asio::cancellation_signal signal;
   std::atomic<pthread_t> thread{};
-  std::shared_ptr<AnyLock> owned;  ///< until the wait begins, if that is to own its lock
-  std::mutex mutex;                ///< for what follows
+  std::shared_ptr<AnyLock> owned;  ///< with owner=wait, owns the lock until the wait begins
+  std::mutex mutex;                ///< guards the members below
   redis_lock::Waiting waiting;
-  std::shared_ptr<void> service;  ///< its last owner is the callback of this wait
+  std::shared_ptr<void> service;  ///< with code=drops, a lock that this wait's callback destroys
 };
 
-/// The program that uses the library as the factors say.
+/// The program under test. It uses the library as the factors say, and checks each result.
 class UserProgram {
  public:
   explicit UserProgram(std::uint64_t seed) : dice_(seed) {}
@@ -66,7 +67,7 @@ class UserProgram {
     interfere();
     await_end_of_waits();
     give_back_another_lock();
-    if (place.ends_at_once()) {  // right after unlock(), or nearly
+    if (place.ends_at_once()) {  // ends within 16 ms of the last unlock()
       board->free_since = steady_clock::now();
       std::this_thread::sleep_for(dice_.draw_time(0ms, 16ms));
       if (place.end == "exit") std::exit(0);
@@ -84,11 +85,13 @@ class UserProgram {
 
  private:
   using Guard = AnyLock::Guard;
-  /// The state of one name among the waits of this program.
+  /// The state of one lock name, which several waits of this program may share.
   struct Line {
     const AnyLock* holder = nullptr;
-    int latest_turn = -1;       ///< index of the wait
-    Time free_since{}, made{};  ///< made: when the first holder that makes the value was ready
+    int latest_turn = -1;  ///< the index of the latest wait that has got the lock
+    /// `free_since` is the time of the latest release. `made` is the time at which the first holder
+    /// that produces the value had finished.
+    Time free_since{}, made{};
   };
 
   [[nodiscard]] std::unique_ptr<AnyLock> make(const std::string& name,
@@ -104,7 +107,7 @@ class UserProgram {
       seconds_.push_back(make("second" + std::to_string(i)));
     for (int i = 0; i < place.many; ++i) {
       const auto name = "n" + std::to_string(place.names == "own" ? i : 0);
-      std::shared_ptr<AnyLock> service;  // has a lock of its own, and waits for it
+      std::shared_ptr<AnyLock> service;  // a second lock object, with a pending wait of its own
       if (place.code == "drops") {
         service = make_lock(place.kind, home_->clients, name, {});
         service->wait({}, [](const char*, const Guard&) {});
@@ -124,7 +127,8 @@ class UserProgram {
     }
   }
 
-  /// Takes the latest lock from the program. Its last owner destroys it.
+  /// Takes the newest lock out of the Home, and returns it as a shared pointer. Its last owner
+  /// destroys the lock, and marks `object` as gone.
   [[nodiscard]] std::shared_ptr<AnyLock> give_away(Object& object) {
     auto lock = std::move(home_->locks.back());
     home_->locks.pop_back();
@@ -134,20 +138,20 @@ class UserProgram {
               object.is_gone = true;
             }};
   }
-  /// The locks are their last owners.
+  /// Destroys the program's Clients, so that the locks become the last owners of their state.
   void drop_clients() {
     std::vector<redis_lock::Client> last;
     const std::lock_guard alone{mutex_};
     last.swap(home_->clients);
   }
-  /// `held`: by the caller; null: nothing is.
+  /// With forks=each_step, forks a child. `held` is the lock that the caller holds, or null.
   void fork_at(const char* step, const AnyLock* held = nullptr) {
     if (!place.forks) return;
     const std::lock_guard alone{mutex_};
     if (!is_ending_) children_.fork_at(step, home_->clients, held);
   }
 
-  /// A lock that is held all the time, with a short lease.
+  /// With also=holds, acquires a further lock with a short lease, and holds it during all waits.
   void take_another_lock() {
     if (!place.holds_another) return;
     auto options = options_of(objects_.emplace_back());
@@ -165,10 +169,11 @@ class UserProgram {
     // the third node has joined: see "Nodes that join late" in docs/quorum.md.
     if (another_ && place.is_quorum && place.suffers({"taken", "away"})) {
       expect_another_on_all_nodes();
-      std::this_thread::sleep_for(place.soon() + 200ms);  // until the others have confirmed it
+      // Until a renewal has made the third key count.
+      std::this_thread::sleep_for(place.soon() + 200ms);
     }
   }
-  /// Waits until each node has the key of that lock. A distant node gets it later than the others.
+  /// Waits until each node has the key of the lock "another". A distant node gets it late.
   static void expect_another_on_all_nodes() {
     for (int node = 0; node < place.nodes; ++node) {
       Redis redis{place.uri(node)};
@@ -178,7 +183,7 @@ class UserProgram {
   }
   void give_back_another_lock() {
     if (!guard_of_another_) return;
-    if (place.trouble != "none")  // as long as it takes to lose it
+    if (place.trouble != "none")  // wait long enough for an unrenewed lease to expire
       std::this_thread::sleep_until(board->begun.load() + short_lease() * 3 / 2);
     if (!another_->owns_lock() && place.is_harmless) fault("lost", "\"another\"");
     if (place.is_quorum && place.trouble == "none") expect_another_on_all_nodes();
@@ -190,7 +195,7 @@ class UserProgram {
       for (is_ours = true; !context_->stopped();) {
         try {
           context_->run();
-        } catch (int) {  // by user code
+        } catch (int) {  // thrown by the user code, with code=throws
         }
       }
     }};
@@ -204,7 +209,8 @@ class UserProgram {
     if (place.has_long_line) return 60s;
     return limits[static_cast<std::size_t>(wait.index + place.many / 40) % 3];
   }
-  /// Holds the name until all waits have come to the servers, one after another. The trouble begins then.
+  /// Holds the lock until all waits have queued at the servers, one after another. Only then may
+  /// the trouble begin.
   void form_line() {
     const auto kind = place.is_call ? "Lock" : place.kind;
     make_lock(kind, home_->clients, "n0", {})->use({}, nullptr, [this](const Guard&) {
@@ -212,7 +218,9 @@ class UserProgram {
         begin(wait);
         if (!eventually([&] { return board->waiting > wait.index; }, 10 * place.trip + 10s))
           die("hang", "a wait does not come to the servers");
-        std::this_thread::sleep_for(100ms);  // waits of a fixed length would end at different times
+        // If the library renewed its BLPOPs at fixed intervals, this pause would let them time out
+        // at different times, and the order would change.
+        std::this_thread::sleep_for(100ms);
       }
       board->begun = steady_clock::now();
     });
@@ -223,7 +231,8 @@ class UserProgram {
     start(wait, std::move(wait.owned));
     fork_at("the beginning of a wait");
   }
-  /// `owned`: null if the program owns the lock.
+  /// Starts the wait in the way that the factor "wait" selects. `owned` is the lock if the wait
+  /// owns it, and otherwise null.
   void start(Wait& wait, std::shared_ptr<AnyLock> owned) {
     auto& lock = *wait.object.lock;
     const auto done = [this, &wait, owned](const char* error, Guard guard) {
@@ -248,7 +257,7 @@ class UserProgram {
       });
     }
   }
-  /// Waits in this thread, which can be cancelled until the wait has ended.
+  /// Waits on the calling thread. pthread_cancel() can cancel the thread until the wait has ended.
   void block(Wait& wait) {
     const auto token = wait.stop.get_token();
     const auto end_uncancelled = [&](const char* error, Guard guard, bool is_done = false) {
@@ -265,17 +274,18 @@ class UserProgram {
       const auto* const stop = place.wait == "stop" ? &token : nullptr;
       const bool ended_well = wait.object.lock->use(limit_of(wait), stop, work);
       if (!has_worked) end_uncancelled(nullptr, {}, ended_well);
-      if (has_worked && place.is_call) count(wait);  // not before the lock is released
+      if (has_worked && place.is_call) count(wait);  // only now is the lock released
     } catch (const abi::__forced_unwind&) {
       count(wait);
       throw;
     } catch (const std::exception& error) {
       end_uncancelled(error.what(), {});
-    } catch (int) {  // by user code
+    } catch (int) {  // thrown by the user code, with code=throws
     }
   }
 
-  /// `is_done`: another caller has done the work.
+  /// Handles the end of a wait: checks the result, runs the user code, and releases the lock.
+  /// `is_done` is true if another caller has done the work of a Cache or of call_once().
   void end(Wait& wait, const char* error, Guard guard, bool is_done = false) {
     const auto took = since(wait.begun);
     if (guard && wait.object.is_gone) fault("call after lock", "done, with a guard");
@@ -308,7 +318,8 @@ class UserProgram {
     news_.notify_one();
   }
 
-  /// Has a wait that was left alone ended as it should, and in time?
+  /// Checks that a wait which the program did not cancel has ended with the right result, and in
+  /// time.
   static void judge(const Wait& wait, milliseconds took, const char* error, bool has_ended_well) {
     const auto text = std::to_string(took.count()) + " ms " + (error != nullptr ? error : "");
     const bool is_free = place.names == "own" && place.rival == "none" && place.code != "again" &&
@@ -319,14 +330,18 @@ class UserProgram {
     if (error != nullptr && place.is_harmless && has_time) fault("error", text);
     if (error == nullptr && !has_ended_well && (!limit || (is_free && limit == 4000ms)))
       fault("no lock", text);
-    // A reply is waited for as long as replies may take. A free lock takes connecting, greeting, a script and its text.
+    // A timed wait may outlast its limit while it waits for a reply. A free lock takes several
+    // round trips: to connect, to set up the connection, and to send a script by digest and then as
+    // text.
     const auto enough = limit ? *limit + std::max(500ms, 4 * trip) + 2 * trip : 10 * trip;
     if (took > enough + 1ms * place.many + board->slack() &&
         (is_free || (limit && !place.suffers_itself())))
       fault(limit ? "late end" : "late lock", text);
   }
 
-  /// The lock was free or made at `from`. Did a wait that had begun before get it in time? A loop that is stopped keeps it.
+  /// Reports a fault if a wait that had begun before the time `from` did not end soon after it.
+  /// `from` is the release of the lock, or the completion of the value. Trials with end=stop are
+  /// exempt, because a stopped event loop keeps its grant.
   void expect_soon(const Wait& wait, Time Line::*from) {
     const std::lock_guard alone{mutex_};
     const auto ready = lines_[wait.name].*from;
@@ -335,6 +350,7 @@ class UserProgram {
     if (since(ready) > place.soon() + board->slack())
       fault("next waiter", std::to_string(since(ready).count()) + " ms behind the last holder");
   }
+  /// Records that `wait` has got the lock, and checks the delay, mutual exclusion and the order.
   void note_hold(const Wait& wait) {
     if (place.names != "own") expect_soon(wait, &Line::free_since);
     const auto* const lock = wait.object.lock;
@@ -371,7 +387,8 @@ class UserProgram {
     fork_at("unlock");
   }
 
-  /// User code: with the guard of its wait, or in on_event(released), with none.
+  /// Runs the user code that the factor "code" selects. `guard` is the guard of the wait, or null
+  /// if the code runs in on_event(released).
   void call_user(Wait& wait, Guard* guard) {
     ++user_calls_;
     ++posting_users_;
@@ -401,17 +418,17 @@ class UserProgram {
     }
     if (code == "throws") throw 42;
   }
-  /// Not all for the same time.
+  /// Returns how long the user code works with code=long. The time differs between the waits.
   [[nodiscard]] static milliseconds long_work(const Wait& wait) {
     if (place.names != "own") return place.is_call && wait.index % 3 == 1 ? 2000ms : 200ms;
     return wait.index % 8 != 0 ? 4000ms : 500ms;
   }
-  /// One that is alone does so all the time.
+  /// Returns whether code=again starts the wait once more. A single wait repeats for 2.5 s.
   [[nodiscard]] static bool may_begin_again(const Wait& wait) {
     if (place.many == 1 && !place.is_call) return since(board->begun) < 2500ms && wait.times < 2000;
     return wait.times < (place.names == "own" ? 4 : 2);
   }
-  /// Holds one lock, and blocks until it has another, which is free.
+  /// With code=nested, blocks until it has a second lock, which is free, while it holds the first.
   void take_second(const Wait& wait) {
     auto& second = *seconds_[static_cast<std::size_t>(wait.index)];
     std::promise<void> got;
@@ -427,13 +444,14 @@ class UserProgram {
     if (got.get_future().wait_for(8s) != std::future_status::ready)
       die("nested", "the second lock is free, and does not come");
   }
+  /// Records a fault after which the program cannot continue, and kills the process.
   [[noreturn]] static void die(const std::string& kind, const std::string& text) {
     fault(kind, text);
     ::kill(::getpid(), std::getenv("CORE") != nullptr ? SIGABRT : SIGKILL);
     sleep_for_ever();
   }
 
-  // How the program ends them.
+  // How the program ends its waits early: the factor "end".
 
   void cancel(Wait& wait) {
     wait.is_cancelled = true;
@@ -456,7 +474,7 @@ class UserProgram {
     }
     if (!lock) return;
     if (place.code != "destroys" || place.hook == "event")
-      unlock_handed();  // a guard ends before its lock
+      unlock_handed();  // a guard must not outlive its lock
     destroyed_here = &object;
     lock.reset();
     destroyed_here = nullptr;
@@ -480,7 +498,8 @@ class UserProgram {
       task.get_future().wait();
     }
   }
-  /// Its handlers and coroutines end without a call, and their waits with them.
+  /// Destroys the event loop. Its handlers and coroutines are destroyed without being run, which
+  /// ends their waits.
   void destroy_loop() {
     context_->stop();
     loop_.join();
@@ -492,20 +511,21 @@ class UserProgram {
     context_.reset();
     for (auto& wait : waits_) wait.ended = wait.times.load();
   }
+  /// With end=stop, stops the event loop while waits are pending, and restarts it later.
   void stop_loop() {
     context_->stop();
     loop_.join();
     unlock_handed();
     std::this_thread::sleep_for(2 * place.trip + 20ms);
-    for (auto& wait : waits_) wait.is_cancelled = true;  // no limit is left of it
-    if (dice_.draw(0, 2) == 0) {  // one thread ends the waits, while another destroys the locks
+    for (auto& wait : waits_) wait.is_cancelled = true;  // judge() must not apply time limits
+    if (dice_.draw(0, 2) == 0) {  // one thread cancels the waits while another destroys the locks
       std::thread other{[this] {
         is_ours = true;
         for (auto& wait : waits_) wait.signal.emit(asio::cancellation_type::all);
       }};
       for (auto& wait : waits_) destroy(wait.object);
       other.join();
-    } else {  // locks that were granted have no handler, and go back after a lease; some are granted later
+    } else {  // no handler takes the grants, so the library must release each after a lease (30 s)
       std::this_thread::sleep_for(place.trouble == "none" && place.rival != "before" ? 31s : 34s);
       // A wait that outlasts an outage is granted only after it, and the 30 s count from the grant.
       if (place.trouble != "none") std::this_thread::sleep_until(board->trouble_over.load() + 32s);
@@ -562,15 +582,15 @@ class UserProgram {
     children_.await_all();
   }
 
-  // What must hold in the end.
+  // The checks at the end of the program.
 
-  /// When the servers are well again, the Client is, too.
+  /// Checks that the Client can acquire locks again after the trouble has ended.
   void expect_recovery() {
     if (place.trouble == "none" || home_->clients.empty()) return;
     if (!eventually([] { return board->trouble_over.load() != Time{}; }, 15s)) return;
     board->asleep_since = Time{};
     const auto begin = steady_clock::now();
-    for (int i = 0; i < 4; ++i) {  // in different slots of a cluster
+    for (int i = 0; i < 4; ++i) {  // several names, to reach different slots of a cluster
       const auto lock = make_lock("Lock", home_->clients, "after" + std::to_string(i), {});
       for (bool has_worked = false; !has_worked; std::this_thread::sleep_for(10ms)) {
         try {
@@ -582,6 +602,7 @@ class UserProgram {
     }
     board->asleep_since = steady_clock::now();
   }
+  /// Checks that Client::stats() counts each acquisition as released, lost or abandoned.
   void expect_balance() const {
     long long open = 0;
     const auto is_balanced = [&] {
@@ -595,7 +616,7 @@ class UserProgram {
       fault("stats", std::to_string(open) + " acquired, but not released, lost or abandoned");
   }
   void clean_up() {
-    if (place.home == "heap") home_->clients.clear();  // the locks are the last owners
+    if (place.home == "heap") home_->clients.clear();  // the locks become the last owners
     another_.reset();
     seconds_.clear();
     home_->locks.clear();
@@ -605,7 +626,7 @@ class UserProgram {
     home_->clients.clear();
     client_is_gone = true;
     usage_.check();
-    std::this_thread::sleep_for(500ms);  // for late calls
+    std::this_thread::sleep_for(500ms);  // gives forbidden late callbacks time to show
   }
 
   const Usage usage_;
@@ -620,12 +641,12 @@ class UserProgram {
   std::optional<asio::executor_work_guard<asio::io_context::executor_type>> work_{
       context_->get_executor()};
   std::thread loop_;
-  std::atomic<int> user_calls_{0},
-      posting_users_{0};       // so far; those that run, and may use the loop
-  std::atomic<long> ends_{0};  // of waits
+  /// The number of calls of user code so far, and of those that are running and may use the loop.
+  std::atomic<int> user_calls_{0}, posting_users_{0};
+  std::atomic<long> ends_{0};  // the number of waits that have ended
   std::atomic<bool> is_ending_{false};
 
-  std::mutex mutex_;  // for all below
+  std::mutex mutex_;  // guards the members below
   std::condition_variable news_;
   std::vector<std::thread> threads_;
   std::map<std::string, Line> lines_;
@@ -633,7 +654,9 @@ class UserProgram {
   std::vector<std::pair<Wait*, Guard>> handed_;  // guards that the main thread unlocks
 };
 
-/// Another process, which has each lock before the program, or wants it as soon as the program has it.
+/// The main function of the rival. With rival=before, it takes each lock before the program does,
+/// and releases all of them 2 s after the program has begun. With rival=behind, it waits for each
+/// lock as soon as the program holds that lock.
 [[noreturn]] inline void be_rival() {
   Home home;
   home.connect();
@@ -667,7 +690,7 @@ class UserProgram {
   sleep_for_ever();
 }
 
-/// Has the servers know the scripts.
+/// Acquires a contended lock, so that the servers have the scripts in their caches.
 inline void warm_up() {
   Home home;
   home.connect();
@@ -686,14 +709,14 @@ inline void warm_up() {
   }
 }
 
-/// A global Client is there before main().
+/// With home=global, the program's Clients are constructed before main().
 inline Home global_home = [] {
   Home home;
   if (place.home == "global" && factor("role", "") == "program") home.connect();
   return home;
 }();
 inline void run_program(std::uint64_t seed) {
-  auto& program = *new UserProgram{seed};  // what late calls use stays
+  auto& program = *new UserProgram{seed};  // leaked, because late callbacks use it
   if (place.home == "global") return program.run(global_home);
   auto home = std::make_unique<Home>();
   program.run(*home);

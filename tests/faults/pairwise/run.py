@@ -1,6 +1,9 @@
 #!/usr/bin/env python3
-"""Runs many trials side by side, then reduces what failed: of each kind of fault, the plainest trial gets back the usual values
-that the fault does not need. What is left is one command, and explains all other failures that have its values."""
+"""Runs many trials in parallel, and reduces each failure to a minimal command that reproduces it.
+
+For each kind of fault, the script takes the failed trial with the fewest unusual values. It resets
+every factor that the fault does not need to its usual value, and prints the remaining command.
+Other failures that have the same unusual values count as explained by that command."""
 import argparse
 import concurrent.futures
 import os
@@ -15,7 +18,8 @@ sys.dont_write_bytecode = True
 import tables  # noqa: E402
 from tables import FACTORS, USUAL  # noqa: E402
 
-# No busy machine explains these: they need not come twice in a row. All must come again when few trials run.
+# The kinds of fault that a busy machine cannot cause. They need not occur twice in a row. A fault
+# of any kind must still recur when few trials are running: see explain().
 CERTAIN = 'crash', 'two holders', 'called twice', 'sanitizer', 'call after lock', 'call without client', 'calls overlap'
 
 
@@ -23,16 +27,14 @@ class Search:
     def __init__(self, options):
         self.options = options
         self.begin = time.time()
-        self.left_out = 0  # trials, for lack of time
+        self.left_out = 0  # the number of trials that were skipped for lack of time
         self.places = threading.BoundedSemaphore(options.at_once)
-        with open(os.path.join(os.path.dirname(__file__), 'known_faults.txt'), encoding='utf-8') as lines:
-            self.known = [line.strip().split('; ') for line in lines if line.strip() and line[0] != '#']
 
     def is_over(self, part=1.0):
         return time.time() - self.begin > self.options.minutes * 60 * part
 
     def run(self, trial, seed, build):
-        """Returns the faults of a trial: {kind: text}."""
+        """Runs one trial, and returns its faults as a dictionary from kind to text."""
         environment = dict(os.environ, ASAN_OPTIONS='detect_leaks=1:exitcode=0', TSAN_OPTIONS='exitcode=0:die_after_fork=0')
         with self.places:
             done = subprocess.run(command(trial, seed, build), capture_output=True, text=True, errors='replace',
@@ -40,7 +42,7 @@ class Search:
         if 'this machine was' not in done.stdout:
             return {'no result': f'no result, but status {done.returncode}: {done.stderr[-500:]}'}
         found = {line.split(':')[0]: line for line in re.findall(r'^FAULT (.*)$', done.stdout, re.M)}
-        if build != self.options.program:  # it is slow: what depends on time does not count
+        if build != self.options.program:  # sanitizers are slow, so ignore faults of timing
             found = {kind: text for kind, text in found.items() if kind in CERTAIN}
         return found
 
@@ -54,13 +56,9 @@ class Search:
             print(f'     once:  {found[kind][:200]}\n      {" ".join(command(*job))}', flush=True)
         return [(kind, text, job) for kind, text in found.items() if kind in CERTAIN or kind in again]
 
-    def is_known(self, failure):
-        kind, _, (trial, _, _) = failure
-        return any(kind in kinds.split(', ') and has(trial, dict(word.split('=') for word in needs.split()))
-                   for _, kinds, needs in self.known)
-
     def reduce(self, kind, trial, seed, build):
-        """Returns the trial with as many usual values as the fault allows: all at once, or if they need one another, one by one."""
+        """Returns the trial with as many usual values as still show the fault. Resets all needless
+        factors together, or one by one if the fault then disappears."""
         def stays(names):
             other = dict(trial, **{name: USUAL[name] for name in names})
             return not self.is_over() and tables.is_possible(other) and any(
@@ -74,8 +72,9 @@ class Search:
         return trial
 
     def explain(self, failures):
-        """Reduces failures of one kind until all are explained. Returns whether there are any. One of them must come again, even
-        if the time is over: a machine that is too slow for the run is no fault."""
+        """Reduces the failures of one kind until all are explained, and returns whether any is
+        real. A failure is real only if it recurs. That is checked even after the time limit, so
+        that a machine that is too slow for the run causes no false alarm."""
         is_any = False
         while failures and not (is_any and self.is_over()):
             plainest = kind, text, job = min(failures, key=lambda failure: len(odd_values(failure[2][0])))
@@ -88,25 +87,26 @@ class Search:
             rest = [failure for failure in failures if failure[2] != job and not has(failure[2][0], odd_values(least))]
             print(f'{len(failures) - len(rest):4} trials: {text[:200]}\n      {" ".join(command(least, *job[1:]))}', flush=True)
             failures = rest
-        for _, text, job in failures:  # not reduced, for lack of time
+        for _, text, job in failures:  # no time was left to reduce these
             print(f'   1 trial:  {text[:200]}\n      {" ".join(command(*job))}', flush=True)
         return is_any
 
     def search(self, seed):
-        """Returns whether nothing new was found."""
+        """Runs all trials that the plan has for this seed. Returns whether none showed a real
+        fault."""
         options, dice = self.options, random.Random(seed)
         builds = [options.program] * 8 + (options.sanitized + [options.program] * 2)[:2]
         jobs = [(trial, seed * 10000 + i, options.program if trial['many'] == '1500' else dice.choice(builds))
                 for i, trial in enumerate(tables.plan(options.kind, seed)) if i % options.share == 0]
-        jobs.sort(key=lambda job: job[0]['end'] != 'stop')  # those that take longest come first
+        jobs.sort(key=lambda job: job[0]['end'] != 'stop')  # start the longest trials first
+        # A trial with 1,500 waits takes a second of CPU, so only three of them run at a time.
         with concurrent.futures.ThreadPoolExecutor(options.at_once) as pool, \
-                concurrent.futures.ThreadPoolExecutor(3) as bursts:  # 1,500 waits need a processor for a second
+                concurrent.futures.ThreadPoolExecutor(3) as bursts:
             runs = [(bursts if job[0]['many'] == '1500' else pool).submit(self.failures_of, job) for job in jobs]
             found = [failure for run in runs for failure in run.result()]
-            new = [failure for failure in found if not self.is_known(failure)]
-            print(f'seed {seed}: {len(jobs)} trials, {self.left_out} of them left out, {time.time() - self.begin:.0f} s; {len(found)} faults, {len(new)} new', flush=True)
-            kinds = {kind for kind, _, _ in new}
-            return not any(list(pool.map(lambda kind: self.explain([failure for failure in new if failure[0] == kind]), sorted(kinds))))
+            print(f'seed {seed}: {len(jobs)} trials, {self.left_out} of them left out, {time.time() - self.begin:.0f} s; {len(found)} faults', flush=True)
+            kinds = {kind for kind, _, _ in found}
+            return not any(list(pool.map(lambda kind: self.explain([failure for failure in found if failure[0] == kind]), sorted(kinds))))
 
 
 def command(trial, seed, build):
@@ -118,20 +118,21 @@ def odd_values(trial):
 
 
 def has(trial, needs):
-    """Whether a trial has what a fault needs. What happens at 100 ms, or with 40 waits, may happen with more."""
+    """Returns whether a trial has all values in `needs`. A fault that occurs at some distance, or
+    with some number of waits, is assumed to occur with a larger one too."""
     return all(trial[name] == value or name in ('far', 'many') and FACTORS[name].index(trial[name]) > FACTORS[name].index(value)
                for name, value in needs.items())
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument('program', help='trial.cpp, built')
-    parser.add_argument('kind', choices=['short', 'long'], help='all pairs of values; all triples, then others until the time is over')
+    parser.add_argument('program', help='the executable that was built from trial.cpp')
+    parser.add_argument('kind', choices=['short', 'long'], help='short covers all pairs of values; long covers all triples, and repeats with new seeds')
     parser.add_argument('--seed', type=int, default=1)
     parser.add_argument('--minutes', type=float, default=60)
     parser.add_argument('--at-once', type=int, default=14 * os.cpu_count())
-    parser.add_argument('--share', type=int, default=1, help='runs one trial of so many')
-    parser.add_argument('--sanitized', nargs='*', default=[], help='two other builds, for a tenth of the trials each')
+    parser.add_argument('--share', type=int, default=1, help='runs only every n-th trial')
+    parser.add_argument('--sanitized', nargs='*', default=[], help='two builds with sanitizers, each of which runs a tenth of the trials')
     options = parser.parse_args()
     if subprocess.run(['unshare', '--net', 'true'], check=False).returncode != 0 or not os.access('/dev/net/tun', os.W_OK):
         print('Left out: the trials need networks of their own, with distances, which only root can have here')

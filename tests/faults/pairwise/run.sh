@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs trials for long, a tenth of them with each sanitizer, and prints one command for each cause of a failure:
-#   tests/faults/pairwise/run.sh [minutes] [seed]     60 minutes from the seed 1 unless told
-# Each trial is a program in ordinary circumstances (tables.py), beside servers in a network of its own: as root.
-# On Debian 12 it installs what is missing first (as root, or through sudo).
+# Runs the pairwise trials for a long time, and prints one command for each cause of a failure:
+#   tests/faults/pairwise/run.sh [minutes] [seed]     the defaults are 60 minutes and the seed 1
+# A tenth of the trials runs under each sanitizer. Each trial has a network namespace of its own, so
+# the script needs root. On Debian 12, it first installs the packages that are missing.
 set -euo pipefail
 
 cd "$(dirname "$0")/../../.."

@@ -1,37 +1,80 @@
-"""The factors of a trial, the pairs of values that are impossible, and the trials that meet all others."""
+"""The factors of a trial, their impossible combinations, and the choice of trials to run.
+
+To add a value or a factor, list it in FACTORS, read it in TrialConfig (trial_config.hpp), and act
+on it in program.hpp or world.hpp. List the combinations that make no sense in IMPOSSIBLE."""
 import itertools
 import pathlib
 import random
 
-FACTORS = {  # the usual value first
+FACTORS = {  # The first value of each factor is its usual one.
     'servers': ['one', 'quorum', 'sentinel', 'cluster'],
-    'far': ['0', '20', '100', '200'],  # ms, a round trip
+    # The round-trip time to the servers in ms, and whether it grows at random by up to a half.
+    'far': ['0', '20', '100', '200'],
     'jitter': ['no', 'yes'],
-    'near': ['alike', 'one_near', 'one_far', 'one_stale'],  # of several; stale: a near one that is out of date
+    # How several servers differ. one_stale: the nearest has outdated knowledge of the others.
+    'near': ['alike', 'one_near', 'one_far', 'one_stale'],
+    # What a new connection sends first: nothing, CLIENT SETNAME, or AUTH.
     'greeting': ['none', 'name', 'password'],
+    # Whether the servers have the scripts in their caches at the start.
     'scripts': ['known', 'unknown'],
+    # reading: the read lock of a SharedLock.
     'class': ['Lock', 'SharedLock', 'reading', 'Semaphore', 'Cache', 'call_once', 'Leader'],
-    'wait': ['lock', 'for', 'stop', 'callback', 'callback_for', 'asio', 'awaitable', 'coroutine'],  # awaitable: a coroutine of Asio
-    'many': ['1', '40', '1500'],  # waits at once
-    'names': ['own', 'one', 'object'],  # of each wait; or all wait for one name, or for one lock object
-    'line': ['short', 'long'],  # long: the waits begin one after another, and the last one has its turn after more than 3 s
-    'rival': ['none', 'before', 'behind'],  # another process has the locks first, or wants them next
-    'also': ['nothing', 'holds'],  # another lock all the time
+    # How the program waits. The first three block: plainly, with a time limit, or with a stop
+    # token. asio is a handler, awaitable an Asio coroutine, and coroutine a plain C++20 coroutine.
+    'wait': ['lock', 'for', 'stop', 'callback', 'callback_for', 'asio', 'awaitable', 'coroutine'],
+    # The number of simultaneous waits.
+    'many': ['1', '40', '1500'],
+    # Whether each wait has its own lock, all share one lock name, or all share one lock object.
+    'names': ['own', 'one', 'object'],
+    # long: the waits queue one after another, and the last one waits for more than 3 s.
+    'line': ['short', 'long'],
+    # Whether another process holds the locks before the program, or waits for them after it.
+    'rival': ['none', 'before', 'behind'],
+    # holds: the program holds a further lock throughout.
+    'also': ['nothing', 'holds'],
     'option': ['none', 'id', 'fencing', 'deferred', 'min_hold', 'handoffs', 'no_renewal', 'short_lease', 'short_timeout'],
+    # What the user code does: return at once, work for long, take a second lock, throw, wait again,
+    # cancel another wait, destroy its lock, or drop the last reference to another lock object.
     'code': ['returns', 'long', 'nested', 'throws', 'again', 'cancels', 'destroys', 'drops'],
-    'hook': ['done', 'event'],  # where user code runs: with the lock, or in on_event(released)
-    'guard': ['kept', 'handed'],  # the callback unlocks, or the main thread
-    'told': ['all', 'nothing'],  # whether the callbacks of Options are set
-    'home': ['scope', 'heap', 'global'],  # of locks and Client
-    'owner': ['program', 'wait'],  # of a lock object; wait: its callbacks, handlers, coroutines or threads alone
-    'order': ['locks', 'clients', 'loop', 'beside'],  # what is destroyed first; beside: the locks, while another thread runs the loop
-    'forks': ['never', 'each_step'],  # a child looks at what it has inherited, takes a lock, and exits
+    # Whether the user code runs when the wait ends, or in on_event(released).
+    'hook': ['done', 'event'],
+    # Whether the code that receives the guard unlocks, or hands the guard to the main thread.
+    'guard': ['kept', 'handed'],
+    # Whether the callbacks of Options are set.
+    'told': ['all', 'nothing'],
+    # Where the locks and Clients live: in a scope, on the heap, or in a global variable.
+    'home': ['scope', 'heap', 'global'],
+    # wait: only the callbacks, handlers, coroutines or threads of its waits own a lock object.
+    'owner': ['program', 'wait'],
+    # What is destroyed first. beside: the locks, while another thread runs the event loop.
+    'order': ['locks', 'clients', 'loop', 'beside'],
+    # each_step: the program forks children, which check what they inherit, take a lock, and exit.
+    'forks': ['never', 'each_step'],
+    # How the program ends. rest: it finishes its waits, and stays idle for a while. cancel,
+    # destroy, stop: it cancels its waits, destroys their locks, or stops the event loop. exit,
+    # return: it ends right after its last unlock(). fork: a child destroys its locks and Clients.
     'end': ['rest', 'cancel', 'destroy', 'stop', 'exit', 'return', 'fork'],
+    # The fault that World::plan_harm() injects.
+    #   flush      SCRIPT FLUSH
+    #   drop       A server closes its connections.
+    #   pause      CLIENT PAUSE
+    #   frozen     A server gets SIGSTOP.
+    #   restart    A server restarts, with its data unless sentinels watch it.
+    #   empty      A server restarts, without its data unless it is in a cluster.
+    #   away       A server is down for 8 s.
+    #   failover   A master crashes, and its replica takes over.
+    #   moved      The same, and an unrelated server then gets the old master's address.
+    #   migration  Slots of the cluster are being migrated.
+    #   taken      A node or a sentinel is removed permanently.
+    #   stopped    The program gets SIGSTOP.
+    #   threads    The library cannot start a thread.
+    #   files      The program runs out of descriptors.
     'trouble': ['none', 'flush', 'drop', 'pause', 'frozen', 'restart', 'empty', 'away', 'failover', 'moved', 'migration', 'taken',
                 'stopped', 'threads', 'files'],
 }
 USUAL = {name: values[0] for name, values in FACTORS.items()}
-SLOW = ('line', 'long'), ('many', '1500'), ('end', 'stop')  # only for combinations that no other trial has
+# Slow, so chosen only to cover a new combination.
+SLOW = ('line', 'long'), ('many', '1500'), ('end', 'stop')
 THREADS, LOOPS, CALLS = 'wait=lock,for,stop', 'wait=asio,awaitable,coroutine', 'class=Cache,call_once,Leader'
 
 # Which class accepts which option is read from the table in docs/options.md, which tests/docs/options_table_test.cpp compares
@@ -54,7 +97,7 @@ servers=one,quorum,sentinel trouble=migration
 servers=cluster near=one_stale trouble=taken,failover,moved
 far=0 near=one_near,one_far
 far=0 jitter=yes
-class=reading {LOOPS},callback,callback_for       # a thread reads
+class=reading {LOOPS},callback,callback_for       # a read lock belongs to a thread
 class=reading guard=handed
 class=reading code=nested,drops
 {CALLS} {LOOPS},callback,callback_for,stop
@@ -64,33 +107,33 @@ class=reading code=nested,drops
 class=call_once,Leader wait=for
 class=Leader names=object
 {THREADS} end=destroy,stop                        # forbidden while a thread waits
-{THREADS} many=1500                               # so many threads are the program's own trouble
+{THREADS} many=1500                               # so many threads would overload the machine
 {THREADS} code=drops
 wait=lock,for code=cancels
 wait=callback,callback_for end=stop
 wait=coroutine end=cancel
 wait=coroutine code=cancels
 wait=awaitable,coroutine code=throws
-many=1500 names=one,object                        # one after another: too long
+many=1500 names=one,object                        # taking turns would last too long
 many=1500 code=long,nested,drops
 many=1500 option=short_timeout                    # the machine is too slow for it
 many=1500 servers=quorum,sentinel,cluster
 many=1500 trouble=files,threads
 {LOOPS} code=long,nested                          # the program would block its own loop
-names=object code=destroys                        # other waits use it
+names=object code=destroys                        # other waits use the object
 names=object end=destroy order=locks,clients,beside
 names=one,object code=drops
 told=nothing hook=event
 code=drops end=fork
-servers=quorum code=nested end=exit,return        # the second release has to connect first, and no destructor waits for it
-servers=quorum {LOOPS},callback,callback_for end=exit,return home=scope,heap  # nor for one that is left to the loop
+servers=quorum code=nested end=exit,return        # no destructor waits for the second release
+servers=quorum {LOOPS},callback,callback_for end=exit,return home=scope,heap  # no destructor waits for the release
 servers=quorum {LOOPS},callback,callback_for end=exit,return also=holds
 end=stop trouble=stopped,threads,files
 end=stop many=1500 trouble=pause,frozen,restart,empty,away  # when the last grant comes depends on the machine
 line=long names=own,object
 line=long many=1,1500
 line=long rival=before,behind                     # the waiters are counted at the servers
-line=long class=reading,Cache,call_once           # they take no turns
+line=long class=reading,Cache,call_once           # these callers do not take turns
 line=long end=stop
 owner=wait end=stop
 owner=wait end=destroy order=locks,clients,beside # the program can only destroy their owners
@@ -98,7 +141,7 @@ owner=wait code=again,destroys,drops
 owner=wait guard=handed
 order=loop,beside {THREADS},callback,callback_for
 order=loop,beside end=rest,cancel,stop,exit,return,fork
-order=beside wait=awaitable                       # it begins to wait when the loop runs it
+order=beside wait=awaitable                       # the wait begins only when the loop runs it
 order=loop code=again
 forks=each_step many=1500
 '''
@@ -131,7 +174,7 @@ _BAD = _read_impossible()
 
 
 def may_have(trial, name, value):
-    """Whether the value goes with those that the trial has already."""
+    """Returns whether the value can be combined with those that the trial already has."""
     return not any(all(trial.get(f) == v for f, v in others) for others in _BAD.get((name, value), ()))
 
 
@@ -140,8 +183,11 @@ def is_possible(trial):
 
 
 def cover(factors, strength, dice):
-    """Returns trials that have all possible combinations of so many values. Each begins with one that none has yet. The other
-    factors have their usual value half of the time: some faults need four or five together, and plain trials are easy to read."""
+    """Returns trials that together contain every possible combination of `strength` values.
+
+    Each trial starts from a combination that is not yet covered. Each other factor gets its usual
+    value half of the time, and otherwise the value that covers most new combinations. Some faults
+    need four or five particular values together, and plain trials are easier to read."""
     names = list(factors)
     order = {name: i for i, name in enumerate(names)}
     left = {group
@@ -177,7 +223,8 @@ def cover(factors, strength, dice):
 
 
 def plan(kind, seed):
-    """Half of the trials have no trouble. A long run has all triples without trouble, and all pairs with it."""
+    """Returns the trials of a run. A short run covers all pairs once without trouble, and once with
+    trouble. A long run covers all triples without trouble, and all pairs with trouble."""
     dice = random.Random(seed)
     calm = cover(dict(FACTORS, trouble=['none']), 3 if kind == 'long' else 2, dice)
     trials = calm + cover(dict(FACTORS, trouble=FACTORS['trouble'][1:]), 2, dice)

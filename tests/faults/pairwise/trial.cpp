@@ -1,6 +1,13 @@
-// trial [FACTOR=VALUE]... [seed=N]: one trial, with the factors of tables.py; what is not named has its usual value. It starts
-// servers in a network of its own, then this program again as the one that uses the library, and checks what that leaves behind.
-// Each broken promise is a line "FAULT kind: text". Exit status 0: none; 1: some; 3: the library refuses these options.
+// Runs one trial: trial [FACTOR=VALUE]... [seed=N]
+//
+// tables.py lists the factors. A factor that is not named has its usual value. The first process is
+// the supervisor. It starts the servers in a network namespace of its own, and then runs this
+// executable again in up to three roles: "program" uses the library, "rival" competes for the same
+// locks, and "warm" loads the scripts beforehand. The supervisor injects the trouble, and checks
+// what the program leaves behind in Redis.
+//
+// Each violation is printed as a line "FAULT kind: text". The exit status is 0 without a violation,
+// 1 with one, and 3 if the library refuses this combination of options.
 
 #include <iostream>
 #include <set>
@@ -13,7 +20,9 @@ namespace {
 
 constexpr int is_refused = 3;
 
-/// Asks a server all the time: how late is the answer, beyond what the distance explains?
+/// Pings a server until `end` is requested, and records by how much the replies are later than the
+/// distance explains. That measures the load of the machine. Does nothing if the trouble itself can
+/// delay a server.
 void measure_lateness(const std::stop_token& end) {
   if (!place.suffers({"none", "flush", "drop"}) && !place.suffers_itself()) return;
   Redis redis{place.uri_of_server(0)};
@@ -23,19 +32,20 @@ void measure_lateness(const std::stop_token& end) {
     try {
       redis.string("PING");
       if (!is_first) board->was_late(since(asked) - place.trip - connecting - 5ms);
-    } catch (const std::exception&) {  // it was dropped
+    } catch (const std::exception&) {  // the trouble has dropped the connection
     }
     std::this_thread::sleep_for(20ms);
   }
 }
 
+/// The supervisor's side of a trial: the servers, the other processes, and the checks from outside.
 class Trial {
  public:
-  /// The other processes get these words, and write to `log`.
+  /// `words` is the command line of the other processes, and `log` is the file for their output.
   Trial(std::vector<std::string> words, std::string log, std::uint64_t seed)
       : words_(std::move(words)), log_(std::move(log)), world_(seed) {}
 
-  /// Returns whether the library takes these options.
+  /// Runs the trial. Returns false if the library refuses its options.
   bool run() {
     if (place.knows_scripts) {
       start(helper_, "warm");
@@ -65,7 +75,8 @@ class Trial {
     program.start(words, log_);
   }
 
-  /// Until the program has ended, and what it left behind is checked.
+  /// Injects the trouble, until the program has ended and check_locks() has run. Kills a program
+  /// that hangs. Returns how the program has ended.
   Exit supervise() {
     const auto begin = steady_clock::now();
     std::optional<Exit> exit;
@@ -88,13 +99,16 @@ class Trial {
     return *exit;
   }
 
-  /// Two round trips and a second behind the last unlock(), locks that are held are held by nothing. Returns whether it was time.
+  /// Reports a fault if Redis still has locks that no caller holds. The check is due only when the
+  /// program has released everything, the trouble has ended, and the releases have had time to
+  /// arrive. Returns whether the check was due.
   bool check_locks() {
     const auto free_since = board->free_since.load(), over = board->trouble_over.load();
     const auto enough = place.soon() + board->slack() + (place.rival == "none" ? 0s : 1s);
     if (free_since == Time{} || over == Time{} || since(std::max(free_since, over)) < enough)
       return false;
-    // What was held when the servers went away stays for its lease, if its program has ended, or is not watched.
+    // A release can be lost if the servers fail while the program exits, or while the rival holds a
+    // lock. That lock rightly stays until its lease expires.
     const bool may_stay = (!place.is_harmless && (place.rival != "none" || place.ends_at_once())) ||
                           place.may_drop_releases();
     if (const int held = world_.held(); held > board->excused && !may_stay)
@@ -103,7 +117,7 @@ class Trial {
     return true;
   }
 
-  /// A program that sleeps needs no processor.
+  /// Reports a fault if the program uses CPU time while it should be idle.
   void watch_processor() {
     if (since(sampled_) < 1s) return;
     const auto process = std::to_string(world_.program.pid());
@@ -117,7 +131,8 @@ class Trial {
     sampled_ = steady_clock::now();
   }
 
-  /// The other process wanted each lock as soon as the program had it.
+  /// Reports a fault if the rival did not get each lock soon after the program released it. The
+  /// rival began to wait as soon as the program had the lock.
   static void check_rival() {
     for (int i = 0; i < place.many; ++i) {
       const auto unlocked = board->unlocked[i].load(), next = board->next[i].load();
@@ -138,7 +153,8 @@ class Trial {
   milliseconds used_{0};
 };
 
-/// Prints one line for each kind of fault. Returns whether there is any.
+/// Prints one line for each kind of fault, and returns whether there is any. If the machine was
+/// overloaded, ignores the kinds of fault that depend on timing.
 bool report(const std::string& log) {
   std::ifstream lines{log};
   for (std::string line; std::getline(lines, line);) {
@@ -167,10 +183,10 @@ bool report(const std::string& log) {
   return !kinds.empty();
 }
 
-/// Starts the servers and the other processes, and checks.
+/// The main function of the supervisor. Returns its exit status.
 int supervise(int argc, char** argv, std::uint64_t seed) {
   allow_files(0, RLIM_INFINITY);
-  std::optional<campaign::DelayedNetwork> distance;  // before there are other threads
+  std::optional<campaign::DelayedNetwork> distance;  // must be set up before any thread starts
   if (place.far == 0ms) {
     campaign::enter_own_network();
   } else {
@@ -192,13 +208,13 @@ int supervise(int argc, char** argv, std::uint64_t seed) {
   return report(log) ? 1 : 0;
 }
 
-/// What the other processes do.
+/// The main function of the other processes. Returns the exit status.
 int play(const std::string& role, std::uint64_t seed) {
   static auto& shared =
-      *new campaign::SharedFile<Board>{factor("board", "")};  // until the last late call
+      *new campaign::SharedFile<Board>{factor("board", "")};  // leaked, for calls during exit()
   board = &*shared;
   is_ours = true;
-  std::signal(SIGHUP, SIG_IGN);  // comes to one that was stopped, if its terminal goes
+  std::signal(SIGHUP, SIG_IGN);  // a paused process gets SIGHUP when its terminal closes
   try {
     if (role == "rival") be_rival();
     if (role == "warm") warm_up();

@@ -11,7 +11,7 @@
 
 #include "faults/campaign/shared_file.hpp"
 
-/// What all processes of a trial know.
+/// The configuration and the state that all processes of a trial share.
 namespace redis_lock_test::trials {
 
 using namespace std::chrono_literals;
@@ -23,7 +23,8 @@ using Time = steady_clock::time_point;
   return std::chrono::duration_cast<milliseconds>(steady_clock::now() - begin);
 }
 
-/// Returns the value that the command line gives to a factor, as NAME=VALUE. Works before main(), for global objects.
+/// Returns the value that the command line gives to a factor as NAME=VALUE, or else `usual`. Reads
+/// /proc, so that it also works before main(), for global objects.
 inline std::string factor(const std::string& name, const std::string& usual) {
   static const auto factors = [] {
     std::map<std::string, std::string> all;
@@ -41,7 +42,8 @@ inline int number(const std::string& name, int usual) {
   return std::stoi(factor(name, std::to_string(usual)));
 }
 
-/// The factors of tables.py, and what follows from them.
+/// The factors of this trial, and the expectations that follow from them. tables.py explains each
+/// factor.
 struct TrialConfig {
   const std::string servers = factor("servers", "one"), near = factor("near", "alike"),
                     greeting = factor("greeting", "none"), kind = factor("class", "Lock"),
@@ -62,28 +64,31 @@ struct TrialConfig {
              is_sentinel = servers == "sentinel", is_stale = near == "one_stale";
   const bool is_async = wait == "callback" || wait == "callback_for" || on_loop(),
              is_limited = wait == "for" || wait == "callback_for";
-  /// Whether the lock is around a function that the library calls.
+  /// Whether the library holds the lock itself, around a function of the program.
   const bool is_call = kind == "Cache" || kind == "call_once" || kind == "Leader";
   const milliseconds far{number("far", 0)};
   const milliseconds trip = has_jitter ? far * 3 / 2 : far;  ///< the longest round trip
-  /// Waits at once. For one name, they have the lock one after another.
+  /// The number of simultaneous waits. Waits for one lock hold it in turn, so at most 10 are used.
   const int many = names == "own" ? number("many", 1) : std::min(number("many", 1), 10);
-  const int nodes = is_quorum ? 3 : 1;  ///< Clients of a lock
+  const int nodes = is_quorum ? 3 : 1;  ///< the number of Clients that a lock needs
 
-  /// Whether the trouble may cost no lock and no waiter: dropped connections, SCRIPT FLUSH, and all that befalls a minority. A
-  /// far node of a quorum has a lock later than the near ones.
+  /// Whether the library must hide the trouble, so that no lock is lost and no wait fails. That
+  /// applies to dropped connections, to SCRIPT FLUSH, and to any failure of a minority of nodes or
+  /// sentinels. A quorum with one distant node is exempt, because that node gets the key late, and
+  /// the lock depends on both near nodes until then.
   const bool is_harmless = suffers({"none", "flush", "drop"}) ||
                            (is_quorum && !suffers_itself() && near != "one_far") ||
                            (is_sentinel && trouble == "taken");
-  /// Whether a lock may be lost all the same. When many connect at once, a node of a quorum may join late. Until then, the lock
-  /// needs both others. And a loop that was stopped may take a grant when its lease has ended.
+  /// Whether a lock may be lost even though the trouble is harmless. If many waits connect at once,
+  /// a node of a quorum may join late, and the lock depends on both other nodes until then. And an
+  /// event loop that was stopped may receive a grant whose lease has expired.
   const bool may_lose = (is_quorum && many > 1 && suffers({"taken", "away"})) ||
                         (option == "no_renewal" && end == "stop");
 
   [[nodiscard]] bool on_loop() const { return on_asio() || wait == "coroutine"; }
   [[nodiscard]] bool on_asio() const { return wait == "asio" || wait == "awaitable"; }
   [[nodiscard]] bool ends_at_once() const { return end == "exit" || end == "return"; }
-  /// Whether the trouble is one of these.
+  /// Returns whether the factor "trouble" has one of these values.
   [[nodiscard]] bool suffers(std::initializer_list<std::string> troubles) const {
     return std::count(troubles.begin(), troubles.end(), trouble) > 0;
   }
@@ -95,46 +100,52 @@ struct TrialConfig {
         (end == "exit" && home != "global") || (end == "return" && home == "heap");
     return is_async && trouble == "drop" && skips_destructors;
   }
+  /// Returns whether the trouble strikes the program instead of a server.
   [[nodiscard]] bool suffers_itself() const { return suffers({"stopped", "threads", "files"}); }
-  /// Whether the waits of a long line must have their turns in order. A waiter of a quorum tries the other nodes every 3 s, and
-  /// loses its place if that meets a hand-off, which takes a round trip.
+  /// Returns whether the waits of a long queue must get the lock in order of arrival. A distant
+  /// quorum is exempt. Its waiters check the other nodes every 3 s, and a waiter loses its position
+  /// if such a check coincides with a hand-off, which takes a round trip.
   [[nodiscard]] bool keeps_order() const {
     return has_long_line && suffers({"none", "flush"}) && (!is_quorum || far == 0ms);
   }
-  /// How long the next waiter needs to have a lock. If its node of a quorum answers nothing for longer than a signal lasts, it
-  /// looks again after 3 s and a timeout.
+  /// Returns how long the next waiter may need to get a released lock. If the node at which a
+  /// quorum's waiter queues is unresponsive for longer than a signal lasts, the waiter notices the
+  /// release only after 3 s and a timeout.
   [[nodiscard]] milliseconds soon() const {
     return (is_call || is_quorum ? 4 : 2) * trip + (option == "min_hold" ? 500ms : 0ms) +
            (is_quorum && suffers({"frozen", "pause"}) ? 4000ms : 0ms);
   }
-  /// How long another process may need more: if no destructor of the Client runs, it learns of a min_hold by its next look.
+  /// Returns how much longer than soon() a waiter in another process may need. If the program ends
+  /// without destroying its Client, that waiter notices the end of a min_hold only at its next
+  /// probe.
   [[nodiscard]] milliseconds later() const {
     const bool is_client_left =
         (end == "exit" && home != "global") || home == "heap" || holds_another || code == "nested";
     return option == "min_hold" && ends_at_once() && is_client_left ? 3s : 0s;
   }
 
-  /// How long a packet needs to a server: the third number of its address. Of a quorum, of the sentinels, or of a cluster,
-  /// one may be nearer than the others.
+  /// Returns the IP address of a server. Its third byte is the one-way delay in ms, which the
+  /// delayed network applies. The factor "near" says which servers have no delay.
   [[nodiscard]] std::string address(int server) const {
     const bool is_near = near == "one_far" ? server != 2 : near != "alike" && server == 0;
     return "127.0." + std::to_string(is_near ? 0 : far.count() / 2) + '.' +
            std::to_string(server + 1);
   }
-  /// The servers that sentinels watch are no farther than the nearest of these.
+  /// Returns the IP address of a sentinel, which is as distant as the server of the same number.
   [[nodiscard]] std::string sentinel(int number) const { return address(number) + "1"; }
 
-  /// Of one Redis, or a sentinel or member of the others.
+  /// Returns the URI of one server, for a direct connection.
   [[nodiscard]] std::string uri_of_server(int server) const {
     return "redis://" + user() + address(server);
   }
-  /// What the program is given.
+  /// Returns the URI that the program uses. `node` selects the node of a quorum, and is otherwise
+  /// 0.
   [[nodiscard]] std::string uri(int node) const {
     auto uri = uri_of_server(node);
     if (is_sentinel)
       uri = "redis+sentinel://" + user() + sentinel(0) + ',' + sentinel(1) + ',' + sentinel(2) +
             "/fleet";
-    // Names one server; behind one that was taken out long ago, another.
+    // A cluster's URI names only the first server. If that server is stale, it also names a second.
     if (is_cluster)
       uri = "redis+cluster://" + user() + address(0) + (is_stale ? ',' + address(1) : "");
     uri += is_sentinel || is_cluster ? "?retry_for=12s" : "?retry_for=5s";
@@ -145,22 +156,27 @@ struct TrialConfig {
   }
   [[nodiscard]] std::string user() const { return greeting == "password" ? ":secret@" : ""; }
 };
-inline const TrialConfig& place = *new TrialConfig;  // until the last late call
+inline const TrialConfig& place = *new TrialConfig;  // leaked, for calls during exit()
 
 inline constexpr int most_waits = 1500;
 inline constexpr int most_faults = 500;
 
-/// What the processes of a trial tell each other. A time of Time{} has not come.
+/// The state that the processes of a trial share, in a mapped file. A time of Time{} means that the
+/// event has not happened yet. The arrays of size most_waits are indexed by the number of a wait.
 struct Board {
+  /// When the waits began, since when the program should be idle, and when the trouble ended.
   std::atomic<Time> begun, asleep_since, trouble_over;
-  std::atomic<Time> free_since;  ///< from then on, the program holds and wants nothing
-  std::atomic<milliseconds>
-      late;  ///< by how much the slowest answer was late that measures this machine
-  std::atomic<bool> no_threads;  ///< the program can start none
-  std::atomic<int> waiting;      ///< at the servers, while a long line is being formed
-  std::atomic<int> excused;      ///< locks that their leases may free: abandoned, lost, or failed
+  std::atomic<Time> free_since;  ///< since when the program has held and wanted no lock
+  /// The longest delay that the load of this machine has caused in a ping or a sleep.
+  std::atomic<milliseconds> late;
+  std::atomic<bool> no_threads;  ///< whether pthread_create() fails for the library
+  std::atomic<int> waiting;      ///< blocked clients at the servers, while a long queue is formed
+  /// Locks that may stay until they expire: abandoned, lost or failed.
+  std::atomic<int> excused;
+  /// Whether the program has ever held the lock of each wait, and whether the rival holds it now.
   std::atomic<bool> held[most_waits], rival_has[most_waits];
-  std::atomic<Time> unlocked[most_waits], next[most_waits];  ///< next: when the rival had it
+  /// When the program released the lock of each wait, and when the rival's wait for it ended.
+  std::atomic<Time> unlocked[most_waits], next[most_waits];
   std::atomic<int> faults;
   std::array<char, 240> texts[most_faults];
 
@@ -168,16 +184,17 @@ struct Board {
     for (auto before = late.load(); before < by && !late.compare_exchange_weak(before, by);) {
     }
   }
-  /// What the processes may need more than the distance explains: a second, and for each of some twenty steps as much as the
-  /// slowest was late.
+  /// Returns the tolerance that time limits add for the load of the machine: one second, plus the
+  /// longest measured delay for each of about twenty steps.
   [[nodiscard]] milliseconds slack() const {
     return 1000ms + 20 * std::min<milliseconds>(late, 300ms);
   }
 };
-/// Null in the process that has not made it yet.
+/// The shared Board. Null until this process has mapped it.
 inline Board* board = nullptr;
 
-/// Writes down a broken promise. Those of one kind are the same fault, most likely.
+/// Records a violation. The report groups violations by `kind`, because those of one kind usually
+/// have the same cause. A new kind that depends on timing also belongs in the list in report().
 inline void fault(const std::string& kind, const std::string& text = {}) {
   const int number = board->faults++;
   if (number >= most_faults) return;

@@ -9,17 +9,17 @@
 #include "any_lock.hpp"
 #include "support/eventually.hpp"
 
-/// What the library may use, and what it may call.
+/// Checks of the resources that the library uses, and of the callbacks that it makes.
 namespace redis_lock_test::trials {
 
 using namespace std::string_literals;
 
 inline const pid_t own_process = ::getpid();
-/// Threads of the trial. All others are the library's.
+/// True on the threads of the trial itself. All other threads belong to the library.
 inline thread_local bool is_ours = false;
 inline std::atomic<bool> client_is_gone{false};
 
-/// Reads a field of /proc/PID/stat, counted from the state, which is 0.
+/// Returns a numeric field of /proc/PID/stat. `number` counts from the field "state", which is 0.
 inline long process_field(const std::string& process, int number) {
   std::ifstream file{"/proc/" + process + "/stat"};
   std::string line, field;
@@ -29,7 +29,7 @@ inline long process_field(const std::string& process, int number) {
   return std::atol(field.c_str());
 }
 
-/// Measures what the program uses, and how late a thread runs on this machine.
+/// Samples the program's descriptors and threads, and how late a sleeping thread wakes up.
 class Usage {
  public:
   Usage() {
@@ -46,8 +46,9 @@ class Usage {
     }}.detach();
   }
 
-  /// When the last Client is gone. Each wait may have had two descriptors for each server, one for its
-  /// stop token, and a thread or two; the library may have some more.
+  /// Reports leaks and excessive peaks. Call it after the last Client has been destroyed. Each wait
+  /// may have used two descriptors for each server, one for its stop token, and two threads. The
+  /// library may have used a fixed number more.
   void check() const {
     static_cast<void>(eventually(
         [this] { return threads() <= threads_ + 1 && files() <= files_ + 1; }, board->slack()));
@@ -73,24 +74,29 @@ class Usage {
   std::atomic<int> most_files_{0}, most_threads_{0};
 };
 
-/// One lock object, and what the library says of it. It stays until the process ends, so that late calls are noticed.
+/// The record of one lock object and its callbacks. It lives until the process ends, so that a
+/// callback after the lock's destruction is noticed.
 struct Object {
   AnyLock* lock = nullptr;
   std::atomic<bool> is_gone{false}, is_given_up{false};
   std::atomic<int> inside{0};
   std::atomic<const char*> caller{""};
-  std::function<void()> user;                     ///< user code in on_event(released)
-  std::function<void(const char* step)> on_call;  ///< of any callback; may be null
+  /// The user code for on_event(released); may be null.
+  std::function<void()> user;
+  std::function<void(const char* step)> on_call;  ///< runs in every callback; may be null
 };
 
-/// The object that this thread is destroying; null: none.
+/// The object that this thread is destroying, or null if there is none.
 inline thread_local const Object* destroyed_here = nullptr;
 
-/// Stands in each function that the library calls.
+/// A scope guard for each callback that the library makes. Reports a callback that runs in a forked
+/// child, after its lock or Client was destroyed, or at the same time as another of the same
+/// object.
 class Call {
  public:
-  /// Callbacks of waits may run beside others, and like errors, behind the end of the lock: see async.hpp. If a
-  /// callback destroys its lock, the events that were pending come inside it.
+  /// `what` names the callback. The callbacks of a wait may overlap with others. Completion
+  /// handlers and on_error may also run after the lock's destructor: see async.hpp. If a callback
+  /// destroys its lock, the pending events run inside that callback, which is not an overlap.
   Call(Object& object, const char* what)
       : object_(object),
         is_counted_(!is_ours && &object != destroyed_here && what != "done"s &&
@@ -117,16 +123,19 @@ class Call {
   const bool is_counted_;
 };
 
-/// Longer with the distance: a renewal may need five round trips, and a node of a quorum has a tenth of it to answer.
+/// Returns the shortest lease that the library must be able to keep. It grows with the distance: a
+/// renewal may need five round trips, and a node of a quorum must reply within a tenth of the
+/// lease.
 inline milliseconds short_lease() { return (place.is_quorum ? 5000ms : 1500ms) + 12 * place.trip; }
 
-/// Options that check what they are told. `keeps` is what their functions own.
+/// Returns the Options of this trial, with callbacks that report unexpected events as faults. The
+/// callbacks share the ownership of `keeps`.
 inline redis_lock::Options options_of(Object& object, const std::shared_ptr<void>& keeps = {}) {
   using redis_lock::Event;
   using Kind = Event::Kind;
   redis_lock::Options options;
   const auto& option = place.option;
-  if (option == "id") options.id = "host-1";  // as all objects of a host have it
+  if (option == "id") options.id = "host-1";  // all lock objects share it, like a host name
   if (option == "min_hold") options.min_hold = 500ms;
   if (option == "handoffs") options.local_handoffs = 5;
   if (option == "short_lease") options.expire = short_lease();
@@ -164,7 +173,8 @@ inline redis_lock::Options options_of(Object& object, const std::shared_ptr<void
 #ifndef REDIS_LOCK_SANITIZED
 #include <dlfcn.h>
 
-/// Fails while the library is to start no thread.
+/// Replaces the system's function, so that the library cannot start a thread during
+/// trouble=threads.
 extern "C" int pthread_create(pthread_t* thread, const pthread_attr_t* attributes,
                               void* (*start)(void*), void* argument) {
   using namespace redis_lock_test::trials;

@@ -18,7 +18,7 @@
 
 namespace redis_lock_test::trials {
 
-/// Lets a process have so many descriptors, or as many as it may.
+/// Sets a process's limit on descriptors to `files`, or to the hard limit if that is lower.
 inline void allow_files(pid_t process, rlim_t files) {
   rlimit limit{};
   ::prlimit(process, RLIMIT_NOFILE, nullptr, &limit);
@@ -26,10 +26,11 @@ inline void allow_files(pid_t process, rlim_t files) {
   ::prlimit(process, RLIMIT_NOFILE, &limit, nullptr);
 }
 
-/// Keeps the data through a restart.
+/// The arguments with which a server keeps its data across a restart.
 inline const std::string durable = " --appendonly yes --appendfsync no";
 
-/// One Redis at an address of its own. The trial itself talks to it over a Unix socket, which is near.
+/// A Redis server at an IP address of its own. The supervisor reaches it over a Unix socket, which
+/// has no delay.
 struct Node {
   explicit Node(const std::string& host, const std::string& more = {})
       : address(host), server(Transport::unix_socket, arguments(more), password, 6379) {}
@@ -44,7 +45,7 @@ struct Node {
   [[nodiscard]] bool is_master() {
     return runs && redis.command("ROLE").elements.at(0).text == "master";
   }
-  /// Locks that are held here.
+  /// Returns the number of locks that are held on this server.
   [[nodiscard]] int held() {
     int held = 0;
     for (const auto& key : redis.command("KEYS", "*").elements) {
@@ -69,12 +70,13 @@ struct Node {
   bool runs = true;
 };
 
-/// Waits for what the servers need to begin.
+/// Waits until `is_so` returns true, during the setup of the servers. Throws if that takes too
+/// long.
 inline void wait_for(const std::string& what, const std::function<bool()>& is_so) {
   if (!eventually(is_so)) throw std::runtime_error("the servers do not get ready: " + what);
 }
 
-/// The servers of a trial, and the harm that comes to them.
+/// The servers of a trial, and the injection of its trouble.
 class World {
  public:
   explicit World(std::uint64_t seed) : dice_(seed) {
@@ -89,7 +91,8 @@ class World {
     plan_harm();
   }
 
-  /// How many locks are held: on one server, in a majority, on the masters.
+  /// Returns the number of held locks, summed over all masters. For a quorum, returns the number
+  /// that a majority of the nodes reaches.
   [[nodiscard]] int held() {
     std::vector<int> counts;
     for (auto& node : nodes_) {
@@ -100,19 +103,21 @@ class World {
     if (place.is_quorum) return counts.at(1);
     return std::accumulate(counts.begin(), counts.end(), 0);
   }
-  /// How many clients wait for a lock, on all servers.
+  /// Returns the number of blocked clients on all servers.
   [[nodiscard]] int waiting() {
     long long waiting = 0;
     for (auto& node : nodes_) waiting += node.redis.info("blocked_clients");
     return static_cast<int>(waiting);
   }
-  /// Whether a server that does not belong to the others has been asked for a lock, and had to grant it.
+  /// Returns whether a client has tried to take a lock on a server outside the deployment, which
+  /// would grant the lock regardless of the real holder.
   [[nodiscard]] bool has_strange_lock() {
     return stranger_ && stranger_->is_master() &&
            stranger_->redis.calls_of("set") + stranger_->redis.calls_of("zadd") > 0;
   }
 
-  /// Does what is due, so long after the program has begun. Returns whether all is done.
+  /// Injects the trouble that is due at `time` after the program's waits began. Returns whether all
+  /// trouble has been injected and repaired.
   bool do_harm(milliseconds time) {
     while (!plan_.empty() && plan_.begin()->first <= time) {
       const auto harm = std::move(plan_.begin()->second);
@@ -122,18 +127,18 @@ class World {
     return plan_.empty();
   }
 
-  /// The program, to which some of the harm comes.
+  /// The process that uses the library. Some kinds of trouble strike this process.
   Program program;
 
  private:
-  /// A master, a replica, and three sentinels. A sentinel that is out of date names a master of long ago, which still grants
-  /// locks, or is dead.
+  /// Starts a master, a replica and three sentinels. With near=one_stale, the first sentinel names
+  /// a former master, which either still grants locks or is down.
   void start_sentinels() {
     nodes_.emplace_back(place.address(0));
     const auto& master = nodes_.front().address;
     nodes_.emplace_back(place.address(1), "--replicaof " + master + " 6379");
     if (place.is_stale) stranger_.emplace(place.address(2));
-    // A busy machine is no reason for a failover, unless that is what the trial is about.
+    // A busy machine must not cause a failover, so only trials of a failover get a short limit.
     const auto down_after = place.suffers({"failover", "moved"}) ? 800ms : 20s;
     for (int i = 0; i < 3; ++i)
       sentinels_.emplace_back(
@@ -153,8 +158,8 @@ class World {
     });
   }
 
-  /// Three masters, of which the first has few slots, and a replica of the second. If the first server is out of date, it was
-  /// taken out long ago.
+  /// Starts a cluster of three masters, of which the first has only ten slots, and a replica of the
+  /// second. With near=one_stale, the first server is not a member of the cluster.
   void start_cluster() {
     const std::array<int, 4> ends{10, 8192, 16384, 16384};
     const std::size_t first = place.is_stale ? 1 : 0;
@@ -188,7 +193,8 @@ class World {
     return nodes_[node].redis.string("CLUSTER", "MYID").value_or("");
   }
 
-  /// What comes, when, and to which server.
+  /// Chooses when the trouble strikes, for how long and on which server, and fills plan_. A new
+  /// value of the factor "trouble" needs a case here.
   void plan_harm() {
     using Harm = std::function<void()>;
     auto at = dice_.draw_time(0ms, 500ms + 3 * place.trip);
@@ -232,13 +238,14 @@ class World {
       plan([this] { allow_files(program.pid(), 12); },
            [this] { allow_files(program.pid(), RLIM_INFINITY); }, length);
   }
-  /// Whether a master that was lost has a successor, which clients can find.
+  /// Returns whether the replica has replaced the crashed master, so that clients can find it.
   [[nodiscard]] bool is_well() {
     if (place.is_cluster) return nodes_[3].is_master();
     const auto heir = nodes_[1].address + ":6379";
     return sentinels_[1].named_master() == heir && sentinels_[2].named_master() == heir;
   }
-  /// When a replica has taken the place of a master, another server may get its address.
+  /// Extends the plan until the failover of `node` has finished. With trouble=moved, then starts an
+  /// unrelated server at the address of that former master.
   void replace(const Node& node, milliseconds time) {
     time += 200ms;
     if (!is_well()) {
@@ -247,7 +254,8 @@ class World {
       stranger_.emplace(node.address);
     }
   }
-  /// The slots of some locks are on their way from one master of a cluster to another, which does not know of all.
+  /// Begins or ends the migration of some locks' slots between two masters of the cluster. For
+  /// every eighth lock, the target is not told that it imports the slot.
   void migrate(bool begins) {
     for (int i = 0; i < 40; ++i) {
       const auto slot = nodes_[1].redis.integer("CLUSTER", "KEYSLOT", "n" + std::to_string(i));
@@ -258,8 +266,9 @@ class World {
     }
   }
 
-  /// For good: a node of a quorum, a sentinel, or a master of a cluster, which goes on as a server without slots. Then another
-  /// master restarts.
+  /// Permanently removes a node of a quorum, a sentinel, or a master of a cluster. The former
+  /// master keeps running as a server without slots. Another master of the cluster then restarts,
+  /// so that the clients must reconnect.
   void take_out(Node& node) {
     if (place.is_sentinel) return sentinels_.front().kill();
     if (!place.is_cluster) return node.kill();
@@ -277,7 +286,8 @@ class World {
 
   campaign::SeededRandom dice_;
   std::deque<Node> nodes_;
-  std::optional<Node> stranger_;  ///< does not belong to the others, and clients know its address
+  /// A server outside the deployment, at an address that clients know.
+  std::optional<Node> stranger_;
   std::deque<SentinelProcess> sentinels_;
   std::multimap<milliseconds, std::function<void()>> plan_;
 };
