@@ -14,7 +14,7 @@ FACTORS = {  # The first value of each factor is its usual one.
     # How several servers differ. one_stale: the nearest has outdated knowledge of the others.
     'near': ['alike', 'one_near', 'one_far', 'one_stale'],
     # What a new connection sends first: nothing, CLIENT SETNAME, or AUTH.
-    'greeting': ['none', 'name', 'password'],
+    'setup': ['none', 'name', 'password'],
     # Whether the servers have the scripts in their caches at the start.
     'scripts': ['known', 'unknown'],
     # reading: the read lock of a SharedLock.

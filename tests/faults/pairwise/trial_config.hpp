@@ -46,7 +46,7 @@ inline int number(const std::string& name, int usual) {
 /// factor.
 struct TrialConfig {
   const std::string servers = factor("servers", "one"), near = factor("near", "alike"),
-                    greeting = factor("greeting", "none"), kind = factor("class", "Lock"),
+                    setup = factor("setup", "none"), kind = factor("class", "Lock"),
                     wait = factor("wait", "lock"), names = factor("names", "own"),
                     rival = factor("rival", "none"), option = factor("option", "none"),
                     code = factor("code", "returns"), hook = factor("hook", "done"),
@@ -149,12 +149,12 @@ struct TrialConfig {
     if (is_cluster)
       uri = "redis+cluster://" + user() + address(0) + (is_stale ? ',' + address(1) : "");
     uri += is_sentinel || is_cluster ? "?retry_for=12s" : "?retry_for=5s";
-    if (greeting == "name") uri += "&client_name=trial";
+    if (setup == "name") uri += "&client_name=trial";
     if (option == "short_timeout")
       uri += "&command_timeout=" + std::to_string((3 * trip + 150ms).count()) + "ms";
     return uri;
   }
-  [[nodiscard]] std::string user() const { return greeting == "password" ? ":secret@" : ""; }
+  [[nodiscard]] std::string user() const { return setup == "password" ? ":secret@" : ""; }
 };
 inline const TrialConfig& place = *new TrialConfig;  // leaked, for calls during exit()
 

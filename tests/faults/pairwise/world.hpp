@@ -64,7 +64,7 @@ struct Node {
     runs = true;
   }
 
-  const std::string address, password = place.greeting == "password" ? "secret" : "";
+  const std::string address, password = place.setup == "password" ? "secret" : "";
   RedisServer server;
   Redis redis{server.endpoint()};
   bool runs = true;
