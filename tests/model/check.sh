@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# Checks lock.pml, shared_lock.pml, semaphore.pml and quorum_joining.pml. The first comment of each explains its tests:
+# Runs SPIN on the models in this folder. The first comment of each model explains its tests.
 #   check.sh --names               prints the names of all tests
-#   check.sh <name> [directory]    runs one of them; the directory is made anew, and kept (default: a temporary one)
-# Exit status 0: SPIN found what the test expects, in the whole state space: nothing, or the one kind of error.
+#   check.sh <name> [directory]    runs one test
+# The directory is emptied first, and keeps SPIN's output. By default, a temporary one is used. The
+# exit status is 0 if SPIN has found what the test expects: no error in the whole state space, or
+# the one expected error.
 set -euo pipefail
 
 models=$(cd "$(dirname "$0")" && pwd)
 
-# What the server and the processes may do, in lock.pml.
+# Sets of macros that select the faults, for lock.pml. family.pml explains each macro.
 signals="-DSIGNALS_ONLY -DTURNS"
 any_time="-DTURNS -DSIGNAL_MAY_END"
 expiry="$any_time -DEXPIRY -DENDINGS=ANY_NUMBER"
@@ -16,7 +18,7 @@ doubt="$any_time -DLOSSES=2"
 late="$expiry -DLATE"
 late_2="$late -DN=2 -DLOSSES=3 -DCRASHES=1"
 
-# And in the models of the family.
+# Further sets, for shared_lock.pml and semaphore.pml.
 writers="-DWRITERS=2"
 four="-DN=4 -DWRITERS=2"
 in_order="-DSIGNALS_ONLY"
@@ -28,7 +30,7 @@ ended_late="$ended $late_1"
 frozen_late="$frozen $late_1"
 frozen_late_2="$frozen -DRENEWAL -DLATE -DN=2 -DIDS=6 -DLOSSES=2 -DCRASHES=1"
 
-# How it fails, in pan's words.
+# The errors that a test can expect, as SPIN's checker, pan, prints them.
 deadlock="invalid end state"
 not_served="acceptance cycle"
 not_alone="assertion violated alone"
@@ -41,12 +43,14 @@ two_signals="assertion violated (signals<=1)"
 two_drains="assertion violated (drains<=1)"
 three_signals="assertion violated (signals<=2)"
 in_vain="assertion violated  !("
-vain=no_wait_in_vain # the claim of that error
+vain=no_wait_in_vain # the LTL property that fails with $in_vain
 
-# A test is: its name; its model; the searches, which are "safe" (assertions, deadlock) and names of claims; what it
-# expects, "holds" or an error; and the macros.
+# Each row below is a test, with five columns: its name, its model, its searches, the expected
+# result, and the macros. A search is "safe", which checks the assertions and deadlock, or the name
+# of an LTL property. The expected result is "holds", or one of the errors above.
 #
-# States of the largest search, memory and seconds of one core of those that take more than two (spin 6.5.2, gcc 12):
+# The tests that take more than two seconds, with the number of states in their largest search,
+# their memory, and their time on one core (spin 6.5.2, gcc 12):
 #   late         2 000 000  330 MB 14 s        late-safe    4 400 000  580 MB 13 s
 #   late-2       1 400 000  240 MB 10 s        late-safe-2  2 800 000  420 MB  9 s
 #
@@ -212,7 +216,8 @@ if ! "${SPIN:-spin}" "${macros[@]}" -a "$model.pml" >spin.log 2>&1 || grep -qi '
   fail "spin does not accept the model"
 fi
 
-# A short search takes less time than gcc does, or than clearing memory for millions of states.
+# A short search takes less time than a run of gcc, or than clearing the memory for millions of
+# states. So only the long searches get gcc and a large table.
 compiler=("$(command -v tcc || echo "${CC:-gcc}")")
 room=(-m300000 -w20)
 case $expected:$name in
@@ -229,8 +234,9 @@ compile() {
   "${compiler[@]}" -w -DMEMLIM=900 "$@" -o "$checker" pan.c || fail "pan.c does not compile"
 }
 
-# search <what>: explores all states, for "safe" or for the claim of that name. SPIN's own checker, pan, ends with
-# status 0 whatever it finds, and prints a warning where it did not look everywhere.
+# search <what>: explores all states, for "safe" or for the LTL property of that name. pan exits
+# with status 0 whatever it finds, and only prints a warning if its search was incomplete. So its
+# output decides.
 search() {
   local what=$1 log=$1.log checker=./pan-progress options=(-a -f -N "$1")
   if [[ $what == safe ]]; then

@@ -1,49 +1,69 @@
-/* The part that lock.pml, shared_lock.pml and semaphore.pml have in common: a set of leases, a lease of its own for who
- * closes the gate, and a line of waiters. Their first comments explain it; family_processes.pml has the processes. A
- * model defines, before this:
+/* The state and the server's commands that lock.pml, shared_lock.pml and semaphore.pml share: a set
+ * of leases, a writer gate with a lease of its own, and a queue of waiters. A Lock is modelled as a
+ * writer gate without readers. The first comments of those models explain the protocol, and
+ * family_processes.pml has the processes.
  *
- *   is_writer(p)             p takes the gate and is not in the set: all do for a Lock, whose key the gate is
+ * Before it includes this file, a model defines:
  *
- * and behind this:
+ * is_writer(p)  Whether process p takes the writer gate, instead of joining the set.
  *
- *   run_script(a, waited)    the script by which the process of connection a gets what it wants; waited: behind a BLPOP
- *   run_release(a, value)    the script by which it gives that back; sets `released`
- *   free_spent(value)        the same for an id behind a lost reply: wakes nobody in the line
- *   run_extend(value)        the script of a renewal; sets `extended`
- *   signal_arrival(waited)   the signals at the end of join
- *   signal_departure()       the signals at the end of leave
- *   check_entry()            the assertions about a process that enters
- *   is_free                  there is room: nobody must be blocked in the line
- *   signal_room()            a probe signals what is free. A model with a gate has these two here.
+ * After it has included this file, a model defines:
+ *
+ * run_script(a, waited)  Runs an attempt on connection `a`. `waited` is true after a BLPOP or a
+ *                        lost reply.
+ * run_release(a, value)  Releases the id `value` on connection `a`, and sets `released`.
+ * free_spent(value)      Releases an abandoned id after a lost reply, without waking a queued
+ *                        waiter.
+ * run_extend(value)      Extends the lease of an id, and sets `extended`.
+ * check_entry()          Asserts what must hold when a process enters its critical section.
+ *
+ * A model that uses the set also defines:
+ *
+ * signal_arrival(waited)  Updates the signals at the end of run_join().
+ * signal_departure()      Updates the signals at the end of run_leave().
+ *
+ * A model without a writer gate also defines these two, which this file otherwise provides:
+ *
+ * is_free        Whether a waiter could get the lock now, so that none should stay blocked.
+ * signal_room()  Pushes the signals with which a probe wakes waiters for what is free.
  */
 
 #ifndef N
-#define N 3 /* processes */
+#define N 3 /* the number of processes */
 #endif
 #ifndef CRASHES
-#define CRASHES 0 /* how many processes may die */
+#define CRASHES 0 /* how many processes may crash */
 #endif
 #define ANY_NUMBER 255
 #ifndef LOSSES
 #define LOSSES 0 /* how often a connection may break, or ANY_NUMBER */
 #endif
 #ifndef IDS
-#define IDS 1 /* ids of each process; more than one are needed if an old one may be left behind */
+#define IDS 1 /* ids per process; needs more than 1 if an old id can stay in Redis */
 #endif
 #ifndef ENDINGS
-#define ENDINGS 0 /* with EXPIRY: how many leases of living processes may end, or ANY_NUMBER */
+#define ENDINGS 0 /* with EXPIRY: how many leases of live processes may expire, or ANY_NUMBER */
 #endif
-/* EXPIRY          Leases end: that of a process that died at any time, those of the others as ENDINGS says.
- * CLAIMS          A wait may ask for a claim, which the waiter extends before it enters. One purge may occur.
- * RENEWAL         Holders renew their leases. Without it a renewed lease is a longer lease.
- * STAYS           One holder stays for ever.
- * LATE            The server comes upon a broken connection at any time. Otherwise it knows at once.
- * SIGNAL_MAY_END  A signal may expire before a waiter that was told "busy" gets to its BLPOP. Otherwise
- *                 signal_expire is longer than that takes.
- * SIGNALS_ONLY    A wait ends by a signal and in no other way.
- * TURNS           Redis reads all connections that have sent something, one after the other, and only then runs
- *                 the rest of pipelines whose BLPOP has ended. So others may come between, and the rest is dropped
- *                 if its connection turns out to be closed in that turn. Otherwise the rest runs at once. */
+/* The following macros enable further behaviour.
+ *
+ * EXPIRY          Leases expire. The lease of a crashed process or of an abandoned id may expire at
+ *                 any time. ENDINGS limits the expiries of the others.
+ * CLAIMS          A waiter may ask for a claim, which it extends before it enters. The probe may
+ *                 purge the queue once.
+ * RENEWAL         Holders renew their leases. Otherwise, a renewed lease is treated as a longer
+ *                 one.
+ * STAYS           One holder may keep its lock forever.
+ * LATE            The server notices a broken connection at any later time. Otherwise, it notices
+ *                 immediately.
+ * SIGNAL_MAY_END  A signal may expire between a waiter's refused attempt and its BLPOP. Otherwise,
+ *                 signal_expire is assumed to be longer than that interval.
+ * SIGNALS_ONLY    Only a signal ends a BLPOP. There are no timeouts and no probe.
+ * TURNS           The server works in turns, as Redis does. In each turn it reads all connections
+ *                 that have sent something, and only then runs the commands that are pipelined
+ *                 after an ended BLPOP. So other commands may run in between. If the connection
+ *                 turns out to be closed in that turn, its pipelined commands are discarded.
+ *                 Without TURNS, they run immediately.
+ */
 
 #if N == 2
 #define any_process(property) (property(0) || property(1))
@@ -64,49 +84,51 @@
   if :: property(4) -> c = 4 :: property(5) -> c = 5 :: property(6) -> c = 6 :: property(7) -> c = 7 fi
 #endif
 
-/* Each process has two connections: its own, on which it reads the replies, and an old one that broke. */
+/* Each process has two connections. OWN is the current one, on which it reads the replies. OLD is
+ * one that has broken, and on which the server may still run commands. */
 #define CONNECTIONS (2 * N)
 #define OWN (_pid)
 #define OLD (N + _pid)
 #define process_of(c) ((c) % N)
 
-/* An id tells its process, for the model's sake. The set is a number with one bit for each id. */
+/* In the model, an id also identifies its process. A set of ids is a number with one bit per id. */
 #define LAST_ID (N * IDS)
 #define first_id(p) (IDS * (p) + 1)
 #define process_of_id(value) (((value) - 1) / IDS)
 #define bit(value) (1 << ((value) - 1))
 
 mtype:Command = { none, attempt, wait, drain, release };
-/* A command of an own connection is sent and run in one step, that of its process. So "sent" is for old ones only. */
+/* On a current connection, a command is sent and run in one step of the process. So only an old
+ * connection can be in the stage "sent". */
 mtype:Stage = { quiet, sent, blocked, woken, answered };
 
 typedef Connection {
   mtype:Stage stage = quiet;
-  mtype:Command command = none; /* that blocks it, or was sent on an old one */
-  byte id;                      /* that it names, for old ones */
+  mtype:Command command = none; /* the BLPOP that blocks, or the command sent on an old one */
+  byte id;                      /* on an old connection, the id that its command names */
 }
 Connection connection[CONNECTIONS];
 
-/* The server's side. */
-short members;                          /* ids in the set */
-short over;                             /* those of them whose lease has ended: a purge takes them out */
+/* The state of the server. */
+short members;                          /* the ids in the set */
+short over;                             /* the members that have expired; purge() removes them */
 byte signals;                           /* the length of the signal list */
-chan queue = [CONNECTIONS] of { byte }; /* connections that BLPOP blocks, in the order of their arrival */
+chan queue = [CONNECTIONS] of { byte }; /* the connections blocked in BLPOP, in order of arrival */
 #ifdef WRITERS
-byte gate;                              /* the id of the writer that holds it; 0 if there is none */
+byte gate;                              /* the id in the writer gate, or 0 if it is open */
 byte drains;                            /* the length of the drained list */
-chan entered_queue = [CONNECTIONS] of { byte }; /* connections of writers, blocked by BLPOP drained */
+chan entered_queue = [CONNECTIONS] of { byte }; /* the writers that wait for the readers to leave */
 #else
 #define gate 0
 #endif
 
-/* The processes' side. */
-byte id[N];          /* of the present acquisition */
-bool acquiring[N];   /* wants to hold */
-bool granted[N];     /* the reply on its own connection says that it holds */
-bool entered[N];     /* or that it has the gate, and readers are left */
-bool good[N];        /* and the lease of a grant has not ended */
-bool holds[N];       /* it has entered */
+/* The state of each process. */
+byte id[N];          /* the id of its current acquisition */
+bool acquiring[N];   /* it wants the lock */
+bool granted[N];     /* the latest reply has granted it the lock */
+bool entered[N];     /* the latest reply says that it has the writer gate, but readers remain */
+bool good[N];        /* it has a grant whose lease it believes to be certain */
+bool holds[N];       /* it is in its critical section */
 byte crashes_left = CRASHES;
 byte losses_left = LOSSES;
 byte endings_left = ENDINGS;
@@ -124,7 +146,7 @@ byte purges_left = 1;
 byte stays_left = 1;
 #endif
 
-/* Used within one step only. */
+/* Temporary variables, which are used only within one step. */
 hidden byte w, n, x;
 hidden short room;
 hidden byte released, extended;
@@ -142,11 +164,12 @@ inline forget(a) {
 #define is_member(value) ((members & bit(value)) != 0)
 #define is_over(value) ((over & bit(value)) != 0)
 
-/* ZREMRANGEBYSCORE set -inf (now, as the first thing that a script of connection a does. */
+/* Removes the expired ids from the set, as each script does first with ZREMRANGEBYSCORE. `a` is the
+ * connection of that script. This is not the purge of a queue that a probe performs. */
 inline purge(a) {
 #ifdef CLIENT_CLOCK
   if
-  :: process_of(a) == 0 -> over = members & ~bit(first_id(0)) /* whose clock is fast */
+  :: process_of(a) == 0 -> over = members & ~bit(first_id(0)) /* process 0 has a fast clock */
   :: else
   fi;
 #endif
@@ -158,7 +181,7 @@ inline purge(a) {
 #endif
 }
 
-/* Sets `room`: permits - ZCARD set. A reading always finds room. */
+/* Sets `room` to the number of free permits. For readers, `room` is always 1. */
 inline measure_room() {
 #ifdef PERMITS
   room = PERMITS;
@@ -177,7 +200,7 @@ inline measure_room() {
 #endif
 }
 
-/* join: the script of lock_shared and acquire. */
+/* run_join() models set_acquire_script, which acquires a read lock or a permit. */
 #ifdef IGNORE_GATE
 #define gate_is_shut false
 #else
@@ -198,7 +221,7 @@ inline run_join(a, waited) {
   fi
 }
 
-/* The reply of a script. That of an old connection is not read. */
+/* Delivers the reply of a script on connection `a`. On an old connection, the reply is lost. */
 inline answer(a, is_granted, is_entered) {
   if
   :: a < N ->
@@ -211,7 +234,7 @@ inline answer(a, is_granted, is_entered) {
   fi
 }
 
-/* leave: the script of unlock_shared and release. */
+/* Models set_release_script, which releases a read lock or a permit. */
 inline run_leave(a, value) {
 #ifndef LEAVE_WITHOUT_PURGE
   purge(a);
@@ -244,7 +267,7 @@ inline signal_room() {
   fi
 }
 
-/* The script of unlock(). */
+/* Models release_script, which releases a Lock or a writer gate. */
 inline run_unlock(value) {
 #ifdef RELEASE_ANY_ID
   released = (gate != 0);
@@ -258,7 +281,8 @@ inline run_unlock(value) {
 }
 #endif
 
-/* The BLPOP of a connection has ended, by a signal or by its timeout. */
+/* Ends the BLPOP of connection `a`, after a signal or a timeout. The script that is pipelined after
+ * the BLPOP then runs. */
 inline unblock(a) {
 #if defined(NOT_PIPELINED)
   if
@@ -272,7 +296,8 @@ inline unblock(a) {
 #endif
 }
 
-/* Blocked clients get what a script pushed when it has ended, the first one first; their scripts may push again. */
+/* After a script has ended, gives the signals that it has pushed to the blocked connections, in
+ * order of arrival. Their scripts may push further signals. */
 inline serve_waiters() {
   do
   :: signals > 0 && len(queue) > 0 -> signals--; queue ? w; unblock(w)
@@ -287,7 +312,7 @@ inline serve_waiters() {
   w = 0
 }
 
-/* BLPOP signal, or drained if the process has entered. */
+/* Runs a BLPOP on the signal list if `which` is wait, or on the drained list if it is drain. */
 inline run_blpop(a, which) {
   connection[a].command = which;
   if

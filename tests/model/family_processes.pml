@@ -1,8 +1,9 @@
-/* The processes of lock.pml, shared_lock.pml and semaphore.pml, and what their server does by itself. */
+/* The processes of lock.pml, shared_lock.pml and semaphore.pml: the clients, the server's own
+ * steps, the probe, and the expiry of leases. */
 
 /* ---- A process ---- */
 
-/* Names the next acquisition. */
+/* take_id() chooses the id of the next acquisition, which is one that is not in use. */
 #define in_use(value) (gate == value || is_member(value) || connection[OLD].id == value)
 inline take_id() {
   id[_pid] = first_id(_pid);
@@ -31,7 +32,8 @@ inline forget_reply() {
   good[_pid] = false
 }
 
-/* Behind a lost reply, as the server may have run what was asked under the present id, or may do so later. */
+/* Releases the current id after a lost reply, and takes a new one. The server may have run an
+ * attempt with the current id, or may still run it. */
 inline replace_id() {
 #ifndef SPENT_ID_KEPT
   free_spent(id[_pid]);
@@ -42,7 +44,7 @@ inline replace_id() {
   skip
 }
 
-/* Puts the old connection where the own one stands in a queue. */
+/* Replaces the current connection by the old one in the queue `line`, at the same position. */
 inline stand_in(line) {
   n = len(line);
   do
@@ -57,7 +59,8 @@ inline stand_in(line) {
   od
 }
 
-/* Its own connection breaks. What the server has not run of what was sent last may be run later. */
+/* leave_connection() breaks the current connection. The server may still run `sent_last`, which is
+ * the command that was sent last, or none if the server has already run that command. */
 #define is_within_blpop (connection[OWN].stage == blocked || connection[OWN].stage == woken)
 #define has_no_old_connection (connection[OLD].stage == quiet)
 #define blpop_of_own (entered[_pid] -> drain : wait)
@@ -79,7 +82,7 @@ inline leave_connection(sent_last) {
   forget_reply()
 }
 
-/* The server knows that an old connection broke: it drops what it has not run. */
+/* The server notices that an old connection has broken, and discards its pending commands. */
 inline drop(a) {
   if
   :: connection[a].stage == blocked -> leave_queue(a)
@@ -122,8 +125,8 @@ inline enter() {
 }
 
 #define is_on_its_way(p) (connection[p].stage == answered && !granted[p])
-/* The slices of a writer behind its gate end at any time. So does the wait of process 1: it has a deadline, or is not
- * monitored. */
+/* The BLPOP of a writer that waits for the readers can time out at any time. So can every BLPOP of
+ * process 1, which stands for a caller that has a deadline or is not monitored. */
 #define slice_may_end(a) (connection[a].stage == blocked && (connection[a].command == drain || process_of(a) == 1))
 
 #ifdef CLAIM_NOT_EXTENDED
@@ -164,7 +167,7 @@ reply:
   :: d_step { granted[_pid] && good[_pid] && !must_extend -> enter() } goto holder
   :: granted[_pid] && !good[_pid] && !must_extend -> goto return_grant
 #if ENDINGS
-  :: granted[_pid] && good[_pid] -> goto return_grant /* its lease is over, though Redis has not noticed yet */
+  :: granted[_pid] && good[_pid] -> goto return_grant /* expired by its own clock only */
 #endif
 #endif
   :: !granted[_pid] -> goto waiter
@@ -216,7 +219,7 @@ extension:
   fi;
 #endif
 
-lost: /* the first attempt on a new connection does not wait either */
+lost: /* the first attempt on a new connection does not wait */
   if
   :: d_step { replace_id(); run_script(OWN, may_have_a_signal); serve_waiters() } goto reply
   :: d_step { may_lose -> lose_connection(attempt) } goto lost
@@ -246,11 +249,11 @@ holder:
   fi;
 
 #ifdef RENEWAL
-renewal: /* sent while the lease was good; the server may run it later */
+renewal: /* sent while the lease was certain; the server may run it later */
   if
   :: d_step {
        run_extend(id[_pid]);
-       good[_pid] = good[_pid] && extended; /* a reply that comes behind the end of the lease is none */
+       good[_pid] = good[_pid] && extended; /* a reply after the expiry does not count */
        if
        :: good[_pid] -> holds[_pid] = false; check_entry(); holds[_pid] = true
        :: else
@@ -259,7 +262,7 @@ renewal: /* sent while the lease was good; the server may run it later */
   fi;
 #endif
 
-give_up: /* an acquisition that may have been granted, or that has the gate: it is released */
+give_up: /* releases an id that may have been granted the lock, or that has the writer gate */
 #if defined(KEEP_ON_GIVING_UP)
   if
   :: d_step { end_acquisition() } goto newcomer
@@ -282,11 +285,12 @@ release_hold:
        serve_waiters();
        end_acquisition()
      } goto newcomer
-  /* Without a reply it is repeated: "not mine" is success then. */
+  /* If the reply is lost, the release is resent. "Not held" then counts as success. */
   :: d_step { may_lose -> run_release(OWN, id[_pid]); serve_waiters(); lose_connection(none) } goto release_hold
   :: d_step { may_lose -> lose_connection(release) } goto release_hold
 #ifdef EXPIRY
-  :: d_step { may_lose -> lose_connection(release); end_acquisition() } goto newcomer /* or left to the lease */
+  /* Or the process stops resending, and lets the lease expire. */
+  :: d_step { may_lose -> lose_connection(release); end_acquisition() } goto newcomer
 #endif
   :: d_step { may_crash -> crash(release) } goto stopped
   fi;
@@ -295,7 +299,7 @@ stopped:
   skip
 }
 
-/* ---- What the server does by itself, and on connections that their process has left ---- */
+/* ---- The server's own steps, and the commands that are left on old connections ---- */
 
 #define is_sent(a) (connection[a].stage == sent)
 #define is_woken(a) (connection[a].stage == woken)
@@ -346,7 +350,8 @@ end:
 active proctype Probe() {
 end:
   do
-  /* It has found the lock free twice, so no hand-off is in progress: a lease has expired. */
+  /* The probe has found the lock free twice. So no hand-off is in progress, and a lease has
+   * expired. */
   :: d_step { len(queue) > 0 && is_free && !any_process(was_just_woken) -> signal_room(); serve_waiters() }
 #ifdef CLAIMS
   :: d_step {

@@ -1,64 +1,77 @@
-/* How a server that came late joins a QuorumLock that is held, for the model checker SPIN: every order of steps of the
- * holder, a rival, and three servers. tests/unit/quorum_simulation.hpp has the vote before, and durations.
+/* A model of how a further node joins a QuorumLock that is already held, for the model checker
+ * SPIN. SPIN explores every interleaving of the holder, a rival and three servers. The acquisition
+ * itself, and all that depends on durations, is tested by tests/unit/quorum_simulation.hpp.
  *
- *   tests/model/check.sh quorum-<name>   one of the tests below
+ *   tests/model/check.sh quorum-<name>   runs one of the tests below
  *
  * WHAT IS MODELLED
  *
- * Holder        Holds the lock on two servers; the third was away. It extends all keys, again and again: each server
- *               answers at a time of its own, or is not heard. The lock is held if a majority of the keys that count
- *               was there.
- * Joining       After such an extension, the holder sends SET NX to the servers without its key, one at a time. They run it
- *               at any later time. The key counts when one extension has found it, and a later one finds a majority without it.
- * Rival         Takes each server that is free. With a majority it has the lock. It releases all, and comes again.
- * Lease         Ends on each server at any time, as if its clock were wrong, or its data lost.
- * Loss          The holder releases a key that it has asked for behind that SET.
+ * Holder   The holder starts with its key on two servers, because the third was unreachable. It
+ *          extends all keys repeatedly. Each server runs an extension at a time of its own, or does
+ *          not reply. The lock is still held if the keys that count were found on a majority of the
+ *          servers.
+ * Joining  After a successful extension, the holder sends SET NX to each server that lacks its key,
+ *          with at most one SET in flight per server. The server may run that SET at any later
+ *          time. The new key counts once an extension has found it, and a later extension has found
+ *          it again and has reached a majority without it.
+ * Rival    The rival sets its key on any server that is free, and has the lock if that gives a
+ *          majority. It then releases its keys, and tries again.
+ * Lease    The holder's key may expire on any server at any time, as if the server's clock were
+ *          wrong or its data lost.
+ * Release  When the holder unlocks or loses the lock, it also releases the keys that it has only
+ *          asked for. Each release is pipelined after its SET.
  *
  * WHAT IS LEFT OUT
  *
- * Durations. A holder also knows from its own clock that a lease is over.
+ * The model has no durations. A real holder also knows from its own clock when a lease has expired.
  *
  * WHAT IS CHECKED
  *
- * assert(unbroken)   If an extension finds the lock held, no rival had it before that was sent, since the holder got it.
- * assert(all_free)   When all have stopped, no server has kept the lock.
- * No deadlock        Where there is no next step, each process has stopped.
+ * assert(unbroken)  If an extension finds the lock held, the rival has not had the lock between the
+ *                   holder's acquisition and the sending of that extension.
+ * assert(all_free)  When all processes have stopped, no server still has a key.
+ * No deadlock       If no step is possible, each process has stopped.
  *
  * TEST THAT HOLDS
  *
- * quorum-joining         leases end at any time
+ * quorum-joining  Up to two keys expire, at any time.
  *
- * MUTATIONS. Each fails, and the test passes if it fails with the error in brackets.
+ * MUTATIONS
  *
- * quorum-joins-early     a key counts when an extension has found it [unbroken]
- * quorum-joins-itself    it counts when a later one finds a majority with it [unbroken]
- * quorum-joins-again     a SET goes out because an earlier one was under way when its server was asked [unbroken]
- * quorum-joins-for-good  a loss releases no key that was asked for [all_free]
+ * Each mutation is a deliberate mistake. Its test passes if SPIN finds the error in brackets.
+ *
+ * quorum-joins-early     A new key counts as soon as one extension has found it. [unbroken]
+ * quorum-joins-itself    A new key counts when a later extension reaches a majority that includes
+ *                        that key. [unbroken]
+ * quorum-joins-again     The holder sends a further SET because an extension has missed the key,
+ *                        although an earlier SET was still in flight when that extension was sent.
+ *                        [unbroken]
+ * quorum-joins-for-good  The holder releases only the keys that count. [all_free]
  */
 
 #define SERVERS 3
 #define MAJORITY 2
-#define ROUNDS 6 /* extensions */
+#define ROUNDS 6 /* the largest number of extensions */
 
 mtype:Id = { none, holder, rival };
 mtype:Id lock[SERVERS] = none;
 
-/* What the holder knows of its key on a server. */
+/* The state of the holder's key on each server, as far as the holder knows. */
 mtype:Standing = { missing, requested, joined, counts };
 mtype:Standing standing[SERVERS] = counts;
 mtype:Answer = { unheard, found, gone };
 mtype:Answer answer[SERVERS];
-byte under_way[SERVERS];    /* SETs that the server has not run */
-bool is_released[SERVERS];  /* a release stands behind them */
-bool was_idle[SERVERS];     /* no SET was under way when the present extension was sent */
-bool is_asked[SERVERS];     /* in that extension */
+byte under_way[SERVERS];    /* the number of SETs that the server has not run yet */
+bool is_released[SERVERS];  /* a release is pipelined after those SETs */
+bool was_idle[SERVERS];     /* no SET was in flight when the current extension was sent */
+bool is_asked[SERVERS];     /* the current extension has a result for this server */
 bool has_begun;
-bool is_held = true;        /* as far as the holder knows */
-bool is_broken;             /* a rival has had the lock since */
-bool was_broken;            /* before the present extension was sent */
+bool is_held = true;        /* the holder believes that it has the lock */
+bool is_broken;             /* the rival has had the lock since the holder acquired it */
+bool was_broken;            /* the value of is_broken when the current extension was sent */
 byte rounds;
-byte endings = 2;           /* leases that may still end too early */
-byte visits = 2;            /* of the rival */
+byte endings = 2;           /* how many more leases may expire early */
+byte visits = 2;            /* how many more attempts the rival makes */
 hidden byte s, unbroken, all_free, votes, others;
 
 #define counted(at) (standing[at] == counts && answer[at] == found)
@@ -76,7 +89,8 @@ hidden byte s, unbroken, all_free, votes, others;
 #define may_ask(at) was_idle[at]
 #endif
 
-/* Learns what an extension has found, and asks servers that have no key of the holder for one. */
+/* Applies the results of an extension. If the lock is still held, sends SET NX to the servers that
+ * lack the holder's key. */
 inline learn() {
   unbroken = !(is_confirmed && was_broken);
   assert(unbroken);
@@ -104,7 +118,7 @@ inline learn() {
   s = 0 /* SPIN allows no d_step that ends with a loop */
 }
 
-/* Releases the lock, or what is left of it. */
+/* Sends a release to the servers, after an unlock or a loss. */
 inline leave() {
   for (s : 0 .. SERVERS - 1) {
 #ifdef JOINS_FOR_GOOD
@@ -164,7 +178,8 @@ active proctype Rival() {
   od
 }
 
-/* What a server does with what has come: a SET, and the release behind it. */
+/* A server runs the holder's pending SETs, and then its release. The holder's key may also
+ * expire. */
 active [SERVERS] proctype Server() {
 end:
   do

@@ -1,57 +1,86 @@
-/* The wire protocol of redis_lock::Semaphore, for the model checker SPIN: every order of steps of two to four
- * processes that contend for one permit or several. shared_lock.pml explains what is modelled: server, processes,
- * leases, lost replies and crashes are the same. What differs:
+/* A model of the wire protocol of redis_lock::Semaphore, for the model checker SPIN. SPIN explores
+ * every interleaving of two to four processes that contend for one or more permits.
  *
- *   tests/model/check.sh semaphore-<name>   one of the tests below
+ *   tests/model/check.sh semaphore-<name>   runs one of the tests below
  *
- * Permits  A set of ids, each with the end of its lease, and at most PERMITS of them.
- * Signal   There is one list, in which each free permit has a signal. A release adds one. A new entry takes one
- *          out: by its BLPOP, or by its script if it has not waited and no reply was lost: that attempt may have taken
- *          one. The entry that takes the last permit deletes all signals. A permit that comes free by the end of a lease
- *          has none, until a probe gives it one.
+ * WHAT IS MODELLED
  *
- * WHAT IS LEFT OUT: see shared_lock.pml. Holders with different numbers of permits, too.
+ * The server, the processes, leases, lost replies and crashes are as in shared_lock.pml. These
+ * parts differ:
+ *
+ * Permits  The holders are a set of at most PERMITS ids, each with the end of its lease.
+ * Signal   There is one list, with a signal for each free permit. A release adds a signal. A new
+ *          holder removes one, usually by its BLPOP. If it has not waited, its script removes the
+ *          signal, except after a lost reply, because the lost attempt may have removed one
+ *          already. The holder that takes the last permit deletes all signals. A permit that is
+ *          freed by expiry has no signal until a probe pushes one.
+ *
+ * WHAT IS LEFT OUT
+ *
+ * The model leaves out what shared_lock.pml leaves out, and also holders that disagree on the
+ * number of permits.
  *
  * WHAT IS CHECKED
  *
- * assert(surely_owned)  No process enters on a lease that is over.
- * assert(permitted)     No process enters while the certain holds are as many as the permits.
- * assert(honest)        No release reports success though the lease was over.
- * assert(signals <= MOST_SIGNALS)  There are no more signals than free permits may have: see MOST_SIGNALS.
- * No deadlock           Where there is no next step, each process has stopped or crashed. With STAYS one holder
- *                       stays for ever: so a waiter must not depend on the release of a permit while another is free.
- * ltl acquirer          The last process is granted a permit again and again while it wants one.
- * ltl served            While any process wants a permit, one of them is granted one, again and again.
- * ltl no_wait_in_vain   No process is blocked in the line while a permit is free.
+ * assert(surely_owned)    No process enters on a lease that has expired.
+ * assert(permitted)       No process enters while all permits have holders with certain leases.
+ * assert(honest)          No release reports success after the lease has expired.
+ * assert(signals <= ...)  Signals do not pile up: see MOST_SIGNALS.
+ * No deadlock             If no step is possible, each process has stopped or crashed. With STAYS,
+ *                         one holder never releases, so a waiter must not depend on that permit
+ *                         while another is free.
+ * ltl acquirer            The last process does not starve.
+ * ltl served              As long as any process wants a permit, some process keeps getting one.
+ * ltl no_wait_in_vain     No process is blocked in the queue while a permit is free.
  *
- * TESTS THAT HOLD. Three processes and two permits, where nothing else is said.
+ * TESTS THAT HOLD
  *
- * semaphore-signals, -3     4 processes, one holder stays; no faults, and no slice ever ends. -3: 3 permits.
- * semaphore-turns           4 processes, one holder stays, on a server that works in turns (see lock.pml).
- * semaphore-expiry          4 processes that freeze and renew, and leases that end at any time: safety.
- * semaphore-expiry-served   The same with 3 processes: progress.
- * semaphore-claims          Waits ask for claims, and leases end at any time: safety.
- * semaphore-crash           4 processes, one dies.
- * semaphore-frozen, -4      Two leases of living processes end; else the same. -4: 4 processes.
- * semaphore-doubt           2 replies are lost, no expiry; the server knows at once that a connection is closed.
- * semaphore-doubt-late      4 processes, 1 reply is lost, no expiry, and the server comes upon old connections late.
- * semaphore-late            One dies, 1 reply is lost, the server comes upon old connections late.
- * semaphore-late-served     The same on a server that works in turns.
- * semaphore-late-safe       1 reply is lost, and leases end at any time: safety.
- * semaphore-late-safe-2     2 processes that renew, 1 permit, one dies, 2 replies are lost; else the same.
+ * Unless a test says otherwise, it has three processes and two permits.
  *
- * MUTATIONS. Each fails, and the test passes if it fails with the error in brackets. As in lock.pml and
- * shared_lock.pml: semaphore-no-signal, -no-probe [deadlock]; -count-the-dead, -keep-on-giving-up, -spent-id-kept
- * [served]; -leave-without-purge [honest]; -client-clock, -one-end-for-all, -lease-from-reply, -reused-id, -same-id,
- * -claim-not-extended [permitted]; -believe-expired [surely_owned]. And:
+ * semaphore-signals, -3    4 processes, of which one keeps its permit, without faults or timeouts
+ *                          of BLPOP. The variant -3 has 3 permits.
+ * semaphore-turns          Like semaphore-signals, on a server that works in turns: see TURNS in
+ *                          family.pml.
+ * semaphore-expiry         4 processes that pause and renew. Leases expire at any time. Checks
+ *                          safety.
+ * semaphore-expiry-served  Leases expire at any time. Checks progress.
+ * semaphore-claims         Waiters ask for claims, and leases expire at any time. Checks safety.
+ * semaphore-crash          4 processes, of which one crashes.
+ * semaphore-frozen, -4     Two leases of live processes expire. The variant -4 has 4 processes.
+ * semaphore-doubt          2 lost replies, without expiry. The server notices a closed connection
+ *                          immediately.
+ * semaphore-doubt-late     4 processes and 1 lost reply, without expiry. The server runs the
+ *                          commands of old connections late.
+ * semaphore-late           1 crash and 1 lost reply. The server runs the commands of old
+ *                          connections late.
+ * semaphore-late-served    Like semaphore-late, on a server that works in turns.
+ * semaphore-late-safe      1 lost reply, and leases expire at any time. Checks safety.
+ * semaphore-late-safe-2    Like semaphore-late-safe, with 2 processes that renew, 1 permit, 1 crash
+ *                          and 2 lost replies.
  *
- * semaphore-one-signal           a release deletes the signal of another, and no waiter passes its own on: of two
- *                                releases one wakes no waiter though its permit is free [deadlock]
- * semaphore-signals-pile-up      entries take no signal out [signals <= 2]
- * semaphore-second-signal        behind a lost reply, the script takes a signal out once more [no_wait_in_vain]
+ * MUTATIONS
  *
- * LIMITS, as in shared_lock.pml: semaphore-limit-expiry, semaphore-limit-turns [acquirer], semaphore-limit-late-signal
- * [deadlock].
+ * Each mutation is a deliberate mistake. Its test passes if SPIN finds the error in brackets.
+ *
+ * semaphore-one-signal       A release deletes the signal of another release. After two releases,
+ *                            one permit is then free without a woken waiter. [deadlock]
+ * semaphore-signals-pile-up  A new holder's script removes no signal. [signals <= 2]
+ * semaphore-second-signal    After a lost reply, the script removes a second signal.
+ *                            [no_wait_in_vain]
+ *
+ * The following mutations, each with the prefix "semaphore-", are explained in shared_lock.pml:
+ *
+ * [deadlock]      no-signal, no-probe
+ * [served]        count-the-dead, keep-on-giving-up, spent-id-kept
+ * [honest]        leave-without-purge
+ * [permitted]     client-clock, one-end-for-all, lease-from-reply, reused-id, same-id,
+ *                 claim-not-extended
+ * [surely_owned]  believe-expired
+ *
+ * LIMITS
+ *
+ * The limits are those of shared_lock.pml: semaphore-limit-expiry [acquirer], semaphore-limit-turns
+ * [acquirer] and semaphore-limit-late-signal [deadlock].
  */
 
 #ifndef PERMITS
@@ -60,8 +89,9 @@
 #define is_writer(p) false
 #include "family.pml"
 
-/* How many signals there may be: one for each free permit. A waiter whose wait ends in the turn of a release leaves the
- * signal of that over, and so may an attempt behind a lost reply: then there may be one for each connection. */
+/* The largest permitted number of signals. Usually each free permit has one. A signal is left over
+ * if a BLPOP times out in the same turn as a release, or if an attempt follows a lost reply. Then
+ * there may be one signal for each connection. */
 #if defined(TURNS) || LOSSES
 #define MOST_SIGNALS CONNECTIONS
 #else
@@ -88,7 +118,7 @@ inline run_script(a, waited) {
   run_join(a, waited)
 }
 
-/* What join does behind its entry. */
+/* What set_acquire_script does with the signals after it has added the id. */
 inline signal_arrival(waited) {
   if
 #ifndef SIGNALS_PILE_UP
@@ -100,7 +130,7 @@ inline signal_arrival(waited) {
   assert(signals <= MOST_SIGNALS)
 }
 
-/* What leave does when its entry is gone. */
+/* What set_release_script does with the signals after it has removed the id. */
 inline signal_departure() {
 #ifdef ONE_SIGNAL
   signals = 1;

@@ -1,110 +1,151 @@
-/* The wire protocol of redis_lock::SharedLock, for the model checker SPIN: every order of steps of two to four
- * processes that read or write under one name. lock.pml is the model of Lock; read it first, as much is the same.
+/* A model of the wire protocol of redis_lock::SharedLock, for the model checker SPIN. SPIN explores
+ * every interleaving of two to four processes that read or write under one lock. Read lock.pml
+ * first, because much is the same.
  *
- *   tests/model/check.sh shared-<name>   one of the tests below
- *   ctest -L model                       all tests of all models, except the longest
+ *   tests/model/check.sh shared-<name>   runs one of the tests below
  *
  * WHAT IS MODELLED
  *
- * Server        A script is one step. A BLPOP that finds no element puts its connection at the end of a queue, and
- *               the script behind it in the pipeline is held back until the BLPOP ends. There are two lists with a
- *               queue each: `signal`, where readers and writers stand in one line, and `drained`.
- * Readers       A set of ids, each with the end of its lease. Each script purges the set first. An id that joins
- *               after a wait signals, so that the next in line may enter too.
- * Gate          The id of a writer, with a lease. A writer that has closed the gate, and finds readers, waits for
- *               `drained`, which the last reader signals when it leaves. Then it runs its script again, which also
- *               renews the gate. The script that closes the gate deletes the signal.
- * Process       It reads or writes, as its number says, in one acquisition after another, until it stops for good,
- *               if ever. It tries first without a wait, then waits, holds, renews, releases. It may give up; a writer
- *               that has closed the gate opens it then, with a signal. A frozen process makes no step for a while.
- * Lease         Redis ends it at any time, without a signal. The holder counted it from before its request was
- *               sent, so for the holder it is over no later: the hold is certain until then.
- * Lost replies  A connection breaks before or after the server has run what was sent last. The process runs its
- *               script again under a fresh id on a new connection, behind a release of the old one, or gives up. On the
- *               old connection the server runs the rest at any time later, or never.
- * Crash         The process makes no step any more. Its entry or its gate ends with the lease.
+ * Server        A script is one step. A BLPOP that finds no element puts its connection at the end
+ *               of a queue, and the script that is pipelined after it runs when the BLPOP ends.
+ *               There are two lists, each with a queue. Readers and writers queue together on
+ *               `signal`. A writer that has closed the writer gate waits on `drained`.
+ * Readers       The readers are a set of ids, each with the end of its lease. Each script first
+ *               removes the expired ids. A reader that joins after a wait pushes a signal, so that
+ *               the next waiter can join too.
+ * Writer gate   The writer gate holds the id of a writer, and has a lease. A writer that closes it
+ *               and finds readers waits on `drained`, which the last reader signals when it leaves.
+ *               The writer then runs its script again, which also renews the writer gate. The
+ *               script that closes the writer gate deletes the signal.
+ * Process       The number of a process decides whether it reads or writes. It makes any number of
+ *               acquisitions, and may stop after each. It first tries without waiting, and then
+ *               waits, enters, renews and releases. It may give up. A writer that gives up opens
+ *               the writer gate, and pushes a signal. A paused process takes no step for a while.
+ * Lease         Redis may expire a lease at any time, and pushes no signal then. The holder counts
+ *               the lease from before it sent its request, so it never believes in a lease that has
+ *               expired. Until then, the lease is certain.
+ * Lost replies  A connection breaks before or after the server has run the latest command. The
+ *               process either gives up, or releases the old id and runs its script again, under a
+ *               new id on a new connection. The server may run the rest of the old connection's
+ *               commands at any later time, or never.
+ * Crash         The process takes no further step. Its id stays in the set or in the writer gate
+ *               until its lease expires.
  *
  * WHAT IS LEFT OUT
  *
- * Durations, as in lock.pml: so a wait that is too long, but ends, is none of the errors. Also: fencing; reset();
- * min_hold, which is a longer hold; deferred releases; failover. Renewals are not sent on connections that break.
- * An id that has ended may be used again when it is in no key and on no connection.
+ * The model has no durations, like lock.pml. So it does not detect a wait that is too long, but
+ * ends. It also leaves out fencing, reset(), deferred releases, failovers, and min_hold, which it
+ * treats as a longer hold. No connection breaks during a renewal. An id may be reused once it is in
+ * no key and on no connection.
  *
  * WHAT IS CHECKED
  *
- * assert(surely_owned)  No process enters on a lease that is over.
- * assert(alone)         No process enters to write while another's hold is certain, nor to read while a writer's is.
- * assert(honest)        No release reports success though the lease was over.
- * assert(signals <= 1)  The signal list has at most one element; the drained list too (drains <= 1).
- * No deadlock           Where there is no next step, each process has stopped or crashed.
- * ltl writer            Process 0, a writer, is granted the lock again and again while it wants it.
- * ltl reader            The last process, a reader, too.
- * ltl served            While any process wants the lock, one of them is granted it, again and again.
- * ltl no_wait_in_vain   No process is blocked in the line while the gate is open.
- * All of ltl under weak fairness: what could be done all the time is done in the end.
+ * assert(surely_owned)  No process enters on a lease that has expired.
+ * assert(alone)         No writer enters while any other holder's lease is certain. No reader
+ *                       enters while a writer's lease is certain.
+ * assert(honest)        No release reports success after the lease has expired.
+ * assert(signals <= 1)  The signal list has at most one element.
+ * assert(drains <= 1)   The drained list has at most one element.
+ * No deadlock           If no step is possible, each process has stopped or crashed.
+ * ltl writer            Process 0, which is a writer, does not starve.
+ * ltl reader            The last process, which is a reader, does not starve.
+ * ltl served            As long as any process wants the lock, some process keeps getting it.
+ * ltl no_wait_in_vain   No process is blocked on `signal` while the writer gate is open.
  *
- * TESTS THAT HOLD. Three processes, one of which writes; "-writers": two of which write. A process may stop before
- * it begins.
+ * LTL properties assume weak fairness: a process that can always take a step eventually does.
  *
- * shared-signals           2 writers, 2 readers, no faults, and no slice ever ends: the signals are enough.
- * shared-turns             The same on a server that works in turns (see lock.pml).
- * shared-slices            No faults, and waits end at any time: the writer gets in though readers come and go.
- * shared-expiry            2 writers, 2 readers, that freeze and renew, and leases that end at any time: safety.
- * shared-expiry-served     The same with 3 processes: progress.
- * shared-claims            Waits ask for claims, and leases end at any time: safety.
- * shared-crash, -writers, -4  One dies. -4: 2 writers, 2 readers.
- * shared-frozen, -writers  Two leases of living processes end; else the same.
- * shared-frozen-crash      Both.
- * shared-doubt, -writers   2 replies are lost, no expiry; the server knows at once that a connection is closed.
- * shared-doubt-late        1 reply is lost, no expiry, and the server comes upon old connections late.
- * shared-late, -writers    The same with leases that end if they were left behind.
- * shared-late-2            2 processes, one dies, 2 replies are lost, and waits end at any time.
- * shared-late-safe, -writers  1 reply is lost, and leases end at any time: safety.
- * shared-late-safe-2       2 processes that renew, one dies, 2 replies are lost; else the same.
+ * TESTS THAT HOLD
  *
- * MUTATIONS. Each fails, and the test passes if it fails with the error in brackets.
+ * Unless a test says otherwise, it has one writer and two readers. A variant with the suffix
+ * -writers has two writers and one reader. A process may stop before its first acquisition.
+ * "Safety" means the assertions and deadlock, and "progress" means LTL properties.
  *
- * shared-no-signal            opening the gate pushes no signal [deadlock]
- * shared-no-chain             a woken reader does not pass the signal on [deadlock]
- * shared-no-drained           the last reader does not wake the writer behind the gate [deadlock]
- * shared-not-pipelined        the script is only sent after the reply to BLPOP: others overtake the woken waiter [writer]
- * shared-stale-signal         a writer that closes the gate leaves an old signal: a reader's BLPOP takes it at once,
- *                             in vain, and so never stands in the line while the writer comes and goes [reader]
- * shared-ignore-gate          a reader does not look at the gate [alone]
- * shared-ignore-readers       a writer does not look at the readers [alone]
- * shared-gate-not-kept        the gate is open while the writer waits for readers [writer]
- * shared-gate-not-renewed     the writer behind the gate waits longer than its lease [writer]
- * shared-count-the-dead       no script purges: a reader that died counts for ever [writer]
- * shared-client-clock         process 0 purges by its own clock, which is fast [alone]
- * shared-one-end-for-all      the set has one end in place of one for each id: a short lease cuts the others [alone]
- * shared-leave-without-purge  a release does not purge, and takes an entry that is over for a good one [honest]
- * shared-try-enters           try_lock() closes the gate though it does not wait [deadlock]
- * shared-keep-on-giving-up    a writer that gives up leaves the gate closed [deadlock]
- * shared-give-up-silently     or opens it without a signal [deadlock]
- * shared-no-probe             no probe checks the lock for its waiters [deadlock]
- * shared-spent-id-kept        a reader does not free its old id: after a lost reply it waits at the gate for a writer
- *                             that waits for it [served]
- * shared-lease-from-reply     a lease is counted from the reply [alone]
- * shared-old-lease-for-new    a gate that the writer closed before is not renewed, but counts as a whole lease [alone]
- * shared-believe-expired      a grant is believed though its lease is over [surely_owned]
- * shared-claim-not-extended   a waiter enters on its claim, and counts on the full lease [alone]
- * shared-reused-id            a process has one id for all acquisitions: a late release ends a later one [alone]
- * shared-same-id              an acquisition goes on under the same id after a lost reply [alone]
- * shared-signals-pile-up      the old signal is not deleted before a new one [signals <= 1]
- * shared-drains-pile-up       nor the old element of `drained` [drains <= 1]
+ * shared-signals              2 writers and 2 readers, without faults or timeouts of BLPOP. The
+ *                             signals alone wake every waiter.
+ * shared-turns                Like shared-signals, on a server that works in turns: see TURNS in
+ *                             family.pml.
+ * shared-slices               No faults, but BLPOPs time out. The writer gets the lock although
+ *                             readers keep arriving.
+ * shared-expiry               2 writers and 2 readers that pause and renew. Leases expire at any
+ *                             time. Checks safety.
+ * shared-expiry-served        2 writers and 1 reader. Leases expire at any time. Checks progress.
+ * shared-claims               Waiters ask for claims, and leases expire at any time. Checks safety.
+ * shared-crash, -writers, -4  One process crashes. The variant -4 has 2 writers and 2 readers.
+ * shared-frozen, -writers     Two leases of live processes expire.
+ * shared-frozen-crash         Two leases of live processes expire, and one process crashes.
+ * shared-doubt, -writers      2 lost replies, without expiry. The server notices a closed
+ *                             connection immediately.
+ * shared-doubt-late           1 lost reply, without expiry. The server runs the commands of old
+ *                             connections late.
+ * shared-late, -writers       Like shared-doubt-late, but the leases of abandoned ids expire.
+ * shared-late-2               2 processes, 1 crash and 2 lost replies. BLPOPs time out.
+ * shared-late-safe, -writers  1 lost reply, and leases expire at any time. Checks safety.
+ * shared-late-safe-2          Like shared-late-safe, with 2 processes that renew, 1 crash and 2
+ *                             lost replies.
  *
- * LIMITS: what the protocol does not give. Each fails, too.
+ * MUTATIONS
  *
- * shared-limit-expiry         leases end again and again without a release: a newcomer may find the lock free before the
- *                             probe does, and overtake a waiter each time [reader]
- * shared-limit-turns          a newcomer whose script is read in the turn of a release overtakes the woken waiter; again
- *                             and again, in theory [reader]
- * shared-limit-late-signal    a waiter's BLPOP comes longer behind its script than signal_expire, and there is no probe
+ * Each mutation is a deliberate mistake. Its test passes if SPIN finds the error in brackets.
+ *
+ * shared-no-signal            Opening the writer gate pushes no signal. [deadlock]
+ * shared-no-chain             A woken reader does not pass the signal on. [deadlock]
+ * shared-no-drained           The last reader does not wake the waiting writer. [deadlock]
+ * shared-not-pipelined        The script is sent only after the reply to BLPOP, so others overtake
+ *                             the woken waiter. [writer]
+ * shared-stale-signal         A writer that closes the writer gate leaves an old signal. A reader's
+ *                             BLPOP then returns immediately, so the reader never queues while the
+ *                             writer acquires again and again. [reader]
+ * shared-ignore-gate          A reader does not check the writer gate. [alone]
+ * shared-ignore-readers       A writer does not check for readers. [alone]
+ * shared-gate-not-kept        The writer gate stays open while the writer waits for the readers.
+ *                             [writer]
+ * shared-gate-not-renewed     The writer gate expires while the writer waits for the readers.
+ *                             [writer]
+ * shared-count-the-dead       No script removes expired ids, so a crashed reader counts forever.
+ *                             [writer]
+ * shared-client-clock         Process 0 removes ids by its own clock, which is fast. [alone]
+ * shared-one-end-for-all      The set has one expiry instead of one for each id, so a short lease
+ *                             ends the others. [alone]
+ * shared-leave-without-purge  A release does not remove expired ids first, and so takes an expired
+ *                             id for a valid one. [honest]
+ * shared-try-enters           try_lock() closes the writer gate, although it does not wait.
  *                             [deadlock]
+ * shared-keep-on-giving-up    A writer that gives up leaves the writer gate closed. [deadlock]
+ * shared-give-up-silently     A writer that gives up opens the writer gate without a signal.
+ *                             [deadlock]
+ * shared-no-probe             No probe checks the lock for its waiters. [deadlock]
+ * shared-spent-id-kept        A reader does not release its abandoned id after a lost reply. It
+ *                             then waits for a writer that waits for that id. [served]
+ * shared-lease-from-reply     A lease is counted from the arrival of the reply. [alone]
+ * shared-old-lease-for-new    A writer does not renew the writer gate that it closed earlier, but
+ *                             relies on a full lease. [alone]
+ * shared-believe-expired      A process uses a grant whose lease has expired. [surely_owned]
+ * shared-claim-not-extended   A waiter enters on its claim, but relies on the full lease. [alone]
+ * shared-reused-id            A process uses one id for all acquisitions, so a delayed release
+ *                             frees a later acquisition. [alone]
+ * shared-same-id              An acquisition keeps its id after a lost reply. [alone]
+ * shared-signals-pile-up      The old signal is not deleted before a new one is pushed. [signals <=
+ *                             1]
+ * shared-drains-pile-up       The old element of `drained` is not deleted before a new one is
+ *                             pushed. [drains <= 1]
+ *
+ * LIMITS
+ *
+ * These tests show what the protocol does not promise. Each passes if SPIN finds the error in
+ * brackets.
+ *
+ * shared-limit-expiry       Leases keep expiring without a release. Each time, a new caller may
+ *                           find the lock free before the probe does, and overtake a waiter.
+ *                           [reader]
+ * shared-limit-turns        If the server reads a new caller's script in the same turn as a
+ *                           release, that caller overtakes the woken waiter. In theory, that can
+ *                           happen every time. [reader]
+ * shared-limit-late-signal  More than signal_expire passes between a waiter's refused script and
+ *                           its BLPOP, and there is no probe. [deadlock]
  */
 
 #ifndef WRITERS
-#define WRITERS 1 /* processes that write: the first ones. The others read. */
+#define WRITERS 1 /* the number of writers, which are the first processes; the others read */
 #endif
 #define is_writer(p) ((p) < WRITERS)
 #include "family.pml"
@@ -128,7 +169,7 @@ inline check_entry() {
 #define readers_are_gone (members == 0)
 #endif
 
-/* enter: the script of lock(). */
+/* Models write_lock_script, which closes the writer gate. */
 inline run_enter(a) {
   x = id_on(a);
   purge(a);
@@ -159,11 +200,11 @@ inline run_script(a, waited) {
   fi
 }
 
-/* What join does behind its entry. */
+/* What set_acquire_script does with the signals after it has added the id. */
 inline signal_arrival(waited) {
   if
 #ifndef NO_CHAIN
-  :: waited -> push_signal() /* the next in line may enter too */
+  :: waited -> push_signal() /* the next waiter may be a reader too */
 #endif
   :: else
   fi
@@ -179,7 +220,7 @@ inline push_drained() {
   assert(drains <= 1)
 }
 
-/* What leave does when its entry is gone. */
+/* What set_release_script does with the signals after it has removed the id. */
 inline signal_departure() {
   if
   :: gate != 0 && members == 0 -> push_drained()
