@@ -90,7 +90,7 @@ limit-turns          | lock | safe        | $deadlock    | $signals -DLOSSES=1
 
 shared-signals              | shared_lock | safe writer reader $vain | holds        | $in_order $four
 shared-turns                | shared_lock | safe served              | holds        | $signals $four
-shared-slices               | shared_lock | safe writer              | holds        | $any_time
+shared-timeouts             | shared_lock | safe writer              | holds        | $any_time
 shared-expiry               | shared_lock | safe                     | holds        | $frozen -DRENEWAL $four
 shared-expiry-served        | shared_lock | served                   | holds        | $frozen $writers
 shared-claims               | shared_lock | safe                     | holds        | $frozen -DCLAIMS

@@ -127,7 +127,7 @@ inline enter() {
 #define is_on_its_way(p) (connection[p].stage == answered && !granted[p])
 /* The BLPOP of a writer that waits for the readers can time out at any time. So can every BLPOP of
  * process 1, which stands for a caller that has a deadline or is not monitored. */
-#define slice_may_end(a) (connection[a].stage == blocked && (connection[a].command == drain || process_of(a) == 1))
+#define may_time_out(a) (connection[a].stage == blocked && (connection[a].command == drain || process_of(a) == 1))
 
 #ifdef CLAIM_NOT_EXTENDED
 #define must_extend false
@@ -198,7 +198,7 @@ waiting:
 #endif
   :: d_step { connection[OWN].stage == woken -> run_script(OWN, true); serve_waiters() } goto reply
 #ifndef SIGNALS_ONLY
-  :: d_step { slice_may_end(OWN) -> leave_queue(OWN); unblock(OWN); serve_waiters() } goto waiting
+  :: d_step { may_time_out(OWN) -> leave_queue(OWN); unblock(OWN); serve_waiters() } goto waiting
 #endif
   :: d_step { is_within_blpop && may_lose -> lose_connection(blpop_of_own) } goto lost
   :: d_step { is_within_blpop && may_crash -> crash(blpop_of_own) } goto stopped

@@ -64,7 +64,7 @@
  *                             signals alone wake every waiter.
  * shared-turns                Like shared-signals, on a server that works in turns: see TURNS in
  *                             family.pml.
- * shared-slices               No faults, but BLPOPs time out. The writer gets the lock although
+ * shared-timeouts             No faults, but BLPOPs time out. The writer gets the lock although
  *                             readers keep arriving.
  * shared-expiry               2 writers and 2 readers that pause and renew. Leases expire at any
  *                             time. Checks safety.
