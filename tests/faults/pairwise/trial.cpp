@@ -104,7 +104,9 @@ class Trial {
   /// arrive. Returns whether the check was due.
   bool check_locks() {
     const auto free_since = board->free_since.load(), over = board->trouble_over.load();
-    const auto enough = place.soon() + board->slack() + (place.rival == "none" ? 0s : 1s);
+    // The rival holds each lock briefly after the program, and may get it late: see later().
+    const auto for_rival = place.rival == "none" ? 0ms : 1s + place.later();
+    const auto enough = place.soon() + board->slack() + for_rival;
     if (free_since == Time{} || over == Time{} || since(std::max(free_since, over)) < enough)
       return false;
     // A release can be lost if the servers fail while the program exits, or while the rival holds a
