@@ -13,8 +13,8 @@ FACTORS = {  # The first value of each factor is its usual one.
     'jitter': ['no', 'yes'],
     # How several servers differ. one_stale: the nearest has outdated knowledge of the others.
     'near': ['alike', 'one_near', 'one_far', 'one_stale'],
-    # What a new connection sends first: nothing, CLIENT SETNAME, or AUTH.
-    'setup': ['none', 'name', 'password'],
+    # The setup of each new connection: nothing, CLIENT SETNAME, or AUTH.
+    'fresh_connection': ['none', 'name', 'password'],
     # Whether the servers have the scripts in their caches at the start.
     'scripts': ['known', 'unknown'],
     # reading: the read lock of a SharedLock.

@@ -46,7 +46,7 @@ inline int number(const std::string& name, int usual) {
 /// factor.
 struct TrialConfig {
   const std::string servers = factor("servers", "one"), near = factor("near", "alike"),
-                    setup = factor("setup", "none"), kind = factor("class", "Lock"),
+                    setup = factor("fresh_connection", "none"), kind = factor("class", "Lock"),
                     wait = factor("wait", "lock"), names = factor("names", "own"),
                     rival = factor("rival", "none"), option = factor("option", "none"),
                     code = factor("code", "returns"), hook = factor("hook", "done"),
