@@ -174,6 +174,10 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// Makes the lease expire `lease` from now, in one round trip. With auto_renewal, the next
   /// renewal sets the lease to Options::expire again. Throws Error like extend(). Throws
   /// std::invalid_argument if `lease` is not positive, or is no_expiry.
+  ///
+  /// If `lease` is shorter than the remaining lease, expires_at() moves before the command is sent.
+  /// So the lock is lost if the reply takes longer than `lease`. If Redis refuses the command in
+  /// time, the previous lease applies again.
   void extend(std::chrono::milliseconds lease);
 
   /// Returns whether this object holds the lock and its lease has not expired. No I/O. If true, no

@@ -31,6 +31,8 @@ check(pictures ${redis_lock_SOURCE_DIR})
 # The scripts in docs/protocol.md are those that the library sends.
 check(scripts ${redis_lock_SOURCE_DIR}/docs/protocol.md
   ${redis_lock_SOURCE_DIR}/include/redis_lock/detail/protocol/scripts.hpp)
+# The argument for mutual exclusion names functions that exist, and counts their files.
+check(argument ${redis_lock_SOURCE_DIR})
 # The tests that tests/README.md names as evidence are there.
 check(evidence ${redis_lock_SOURCE_DIR}/tests/README.md ${redis_lock_SOURCE_DIR}/tests)
 

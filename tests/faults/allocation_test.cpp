@@ -415,12 +415,11 @@ TEST(RenewalWithoutMemory, LeavesNoLeaseInFlight) {
   const ImmediateRenewals renewals{[](const redis_lock::detail::Leases&, redis_lock::detail::Time) {
     others_fail = true;  // until the lease is over
   }};
-  const auto lease = std::make_shared<Lease>();
+  const auto lease = std::make_shared<Lease>(3s);
   lease->dispatcher = std::make_shared<EventDispatcher>(
       std::make_shared<redis_lock::detail::Counters>(), "name", Options{});
-  lease->certain_duration = 3s;
   constexpr auto left = 1200ms;  // so the renewal is due at once
-  lease->expires_at = redis_lock::detail::Time::clock::now() + left;
+  lease->end.on_granted(redis_lock::detail::Time::clock::now() - 3s + left, 3s);
   lease->stop_renewing_at = redis_lock::detail::never;
   {
     const ShortageElsewhere shortage;
@@ -432,7 +431,7 @@ TEST(RenewalWithoutMemory, LeavesNoLeaseInFlight) {
   }
   EXPECT_TRUE(eventually([&] { return lease->is_lost(); }));
   EXPECT_FALSE(lease->is_renewal_in_flight) << "unlock() would wait for ever";
-  EXPECT_NE(lease->shortest_extension_in_doubt.load(), milliseconds::max());
+  EXPECT_GT(lease->dispatcher->counters().snapshot().renewals_failed, 0U);
 }
 
 TEST(QuorumWithoutMemory, OpensConnectionsAfterwards) {

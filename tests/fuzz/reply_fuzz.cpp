@@ -155,7 +155,11 @@ void ask(ScriptedServer& server, std::string_view) {
   attempt([&] {
     BorrowedConnection connection{*context};
     attempt([&] { (void)scan(connection, "lock:", "0"); });
-    attempt([&] { (void)extend(connection, keys, id, "1000"); });
+    attempt([&] {
+      const auto reply = evaluate(connection, extend_call(keys, id, "1000"));
+      (void)refuses_extension(reply);
+      (void)script_result_of(reply);
+    });
     attempt([&] { (void)owner(connection, keys.lock); });
     attempt([&] { reset(connection, keys, "1000"); });
     attempt([&] { (void)was_held(reset_each(connection, {keys}, "1000").front()); });
@@ -219,7 +223,7 @@ void defer(ScriptedServer&, std::string_view) {
     for (int i = 0; i < 3; ++i) {
       attempt([&] { (void)runner.perform({0ms}, work); });
       for (int j = 0; j < 2; ++j) {
-        const auto lease = std::make_shared<Lease>();
+        const auto lease = std::make_shared<Lease>(0ms);
         lease->keys = keys;
         lease->id = id;
         lease->dispatcher = dispatcher;

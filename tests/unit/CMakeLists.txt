@@ -19,6 +19,7 @@ set(sources
   fencing_test.cpp
   gate_test.cpp
   hiredis_test.cpp
+  lease_end_test.cpp
   loop_test.cpp
   node_health_test.cpp
   quorum_state_test.cpp

@@ -41,7 +41,7 @@ TEST(MajorityRules, GrantTheLockOnlyForAMajorityOfCertainLeases) {
   EXPECT_FALSE(rule.try_acquire(start + 3s)) << "the leases have expired";
   EXPECT_EQ(rule.held_until(), Time::min());
   EXPECT_TRUE(rule.try_acquire(start));
-  EXPECT_EQ(rule.held_until(), start + redis_lock::detail::minus_clock_drift(3s));
+  EXPECT_EQ(rule.held_until(), start + 2968ms);
 }
 
 /// A lock for which three nodes were just asked.
@@ -79,7 +79,7 @@ class QuorumStates : public ThreeNodes {
 
 TEST_F(QuorumStates, OfAMajorityHoldTheLockFromBeforeTheRequest) {
   EXPECT_EQ(leases.phase(), QuorumState::Phase::held);
-  EXPECT_EQ(leases.rule().held_until(), start + redis_lock::detail::minus_clock_drift(3s));
+  EXPECT_EQ(leases.rule().held_until(), start + 2968ms);
   EXPECT_EQ(leases.id(), asked[0].id);
 }
 
@@ -115,7 +115,7 @@ TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
   leases.start_extension(3s, start + 200ms);
   answer(0, leases.take_request(0, start + 200ms), grant, start + 201ms);
   answer(1, leases.take_request(1, start + 200ms), grant, start + 201ms);
-  EXPECT_EQ(leases.rule().held_until(), start + 200ms + redis_lock::detail::minus_clock_drift(1s));
+  EXPECT_EQ(leases.rule().held_until(), start + 200ms + 988ms);
 }
 
 TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {

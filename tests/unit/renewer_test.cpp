@@ -28,11 +28,10 @@ using namespace redis_lock::detail;
 /// Makes a lease that has just begun.
 std::shared_ptr<Lease> begin_lease(std::chrono::milliseconds expire,
                                    const redis_lock::Options& options = {}) {
-  auto lease = std::make_shared<Lease>();
+  auto lease = std::make_shared<Lease>(expire);
   lease->dispatcher =
       std::make_shared<EventDispatcher>(std::make_shared<Counters>(), "name", options);
-  lease->certain_duration = expire;
-  lease->expires_at = Time::clock::now() + expire;
+  lease->end.on_granted(Time::clock::now(), expire);
   lease->stop_renewing_at = never;
   return lease;
 }
@@ -70,7 +69,7 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
   const ImmediateRenewals renewals{
       [](const auto& batch, Time) { batch.front()->latest_renewal = {ScriptResult::gone}; }};
   const auto earlier = begin_lease(1h);
-  earlier->expires_at = earlier->expires_at.load() - 1ms;
+  earlier->end.on_granted(Time::clock::now() - 1ms, 1h);
   renewals.renewer->renew_all_now();
   const auto later = begin_lease(1h);
   renewals.renewer->track_lease(later);
@@ -81,18 +80,24 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
   EXPECT_FALSE(later->is_lost());
 }
 
-TEST(UnansweredRenewal, MayHaveShortenedALongExtension) {
-  const ImmediateRenewals renewals{[](const auto&, Time) {}};
-  const auto lease = begin_lease(10min);
-  lease->expires_at = Time::clock::now() + 24h;
+TEST(RenewalAfterALongExtension, TimesOutBeforeTheLossThatItMayCause) {
+  std::promise<Time::duration> time_left;
+  auto result = time_left.get_future();
+  const ImmediateRenewals renewals{[&](const auto& batch, Time deadline) {
+    batch.front()->end.on_extension_sent(Time::clock::now(), 500ms);
+    time_left.set_value(batch.front()->end.report_loss_at() - deadline);
+    batch.front()->latest_renewal = {ScriptResult::gone};
+  }};
+  const auto lease = begin_lease(500ms);
+  lease->end.on_granted(Time::clock::now(), 24h);
   renewals.renewer->track_lease(lease);
   renewals.renewer->renew_all_now();
   renewals.renewer->start();
-  EXPECT_TRUE(eventually([&] { return lease->expires_at.load() <= Time::clock::now() + 10min; }));
+  EXPECT_GE(result.get(), 0ms);
 }
 
 TEST(HeldTime, IsNeverNegative) {
-  Lease lease;
+  Lease lease{1s};
   const auto now = Time::clock::now();
   lease.held_since = now;
   EXPECT_EQ(lease.held_for(now - 4ms), 0ms) << "by a coarse clock, which is behind";
@@ -100,8 +105,8 @@ TEST(HeldTime, IsNeverNegative) {
 }
 
 TEST(LossReason, KeepsTheFirstReportedValue) {
-  Lease lease;
-  lease.expires_at = Time::clock::now();
+  Lease lease{1s};
+  lease.end.on_granted(Time::clock::now() - 1s, 1s);
   EXPECT_EQ(lease.loss_reason(), redis_lock::LossReason::expired);
   lease.is_renewal_in_flight = true;  // alone, that would make Redis unreachable
   EXPECT_EQ(lease.loss_reason(), redis_lock::LossReason::expired);
@@ -136,7 +141,7 @@ TEST(FailedRenewal, ThatWasCutOffKeepsTheEarlierReason) {
   const auto lease = renew_until_lost([&](Lease& renewed, Time deadline) {
     ++failures;
     while (failures > 2 && Time::clock::now() < deadline) std::this_thread::sleep_for(1ms);
-    renewed.latest_renewal = {{}, false, failures == 2 ? refusal : unconnected};
+    renewed.latest_renewal = {{}, failures == 2 ? refusal : unconnected};
   });
   EXPECT_GE(failures, 3);
   EXPECT_EQ(lease->latest_renewal_failure()->text, refusal.what())
@@ -147,7 +152,9 @@ TEST(LateRenewal, IsALoss) {
   int count = 0;
   (void)renew_until_lost([&](Lease& renewed, Time /*deadline*/) {
     ++count;
-    while (Time::clock::now() < renewed.expires_at.load()) std::this_thread::sleep_for(1ms);
+    renewed.end.on_extension_sent(Time::clock::now(), 1h);
+    while (Time::clock::now() < renewed.end.certain_until()) std::this_thread::sleep_for(1ms);
+    renewed.confirm_extension();
     renewed.latest_renewal.result = ScriptResult::ok;
   });
   EXPECT_EQ(count, 1) << "another holder may have been there before the reply";
@@ -159,7 +166,11 @@ class Renewing final : public RenewalJob {
   using RenewalJob::RenewalJob;
   void advance() noexcept override {
     if (leases.front()->slot == 1) return;
-    for (const auto& lease : leases) lease->latest_renewal.result = ScriptResult::ok;
+    for (const auto& lease : leases) {
+      lease->end.on_extension_sent(Time::clock::now(), lease->requested_duration);
+      lease->confirm_extension();
+      lease->latest_renewal.result = ScriptResult::ok;
+    }
     report_outcomes();
   }
 
@@ -182,11 +193,11 @@ TEST(Renewal, IsNotHeldUpByAnotherServer) {
   const auto silent = begin_lease(10s), other = begin_lease(10s);
   silent->slot = 1;
   for (const auto& lease : {silent, other}) {
-    lease->expires_at = Time::clock::now() + 5s;  // so both are overdue
+    lease->end.on_granted(Time::clock::now() - 5s, 10s);  // so both are overdue
     renewer->track_lease(lease);
   }
-  const Time before = other->expires_at;
-  EXPECT_TRUE(eventually([&] { return other->expires_at.load() > before; }));
+  const Time before = other->end.certain_until();
+  EXPECT_TRUE(eventually([&] { return other->end.certain_until() > before; }));
   EXPECT_TRUE(silent->is_renewal_in_flight);
   renewer->stop();
   loop->stop();

@@ -222,7 +222,7 @@ struct LocalState {
   Time adopt_granted_lease(LeasePtr lease) {
     // Jitter spreads out the renewals of leases that were acquired together.
     lease->renew_earlier_by =
-        lease->certain_duration / 30 / (1 + static_cast<unsigned char>(lease->id.back()) % 16);
+        lease->end.certain_renewal() / 30 / (1 + static_cast<unsigned char>(lease->id.back()) % 16);
     const auto now = Time::clock::now();
     if (options.auto_renewal) lease->stop_renewing_at = after(now, options.max_hold);
     try {
@@ -324,8 +324,8 @@ struct LocalState {
   [[nodiscard]] bool has_lease_for_handoff(Time now) const {
     const auto& lease = *latest_lease;
     const bool is_renewed = options.auto_renewal;
-    const auto end = lease.expires_at.load(std::memory_order_relaxed);
-    const auto least = is_renewed ? lease.certain_duration / 3 : lease.certain_duration;
+    const auto end = lease.end.certain_until();
+    const auto least = is_renewed ? lease.requested_duration / 3 : lease.requested_duration;
     const bool in_time = end == never || end - now >= least;
     return in_time && !lease.is_lost() && (!is_renewed || now < lease.stop_renewing_at);
   }

@@ -33,13 +33,13 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
                    {milliseconds::zero(), until, nullptr, leases.front()->slot}, until) {}
 
   /// Continues the renewal without blocking. Once the operation has finished, records its failure
-  /// in each lease whose extension has no result but may still run, and ends the job.
+  /// in each lease whose extension has got no reply, and ends the job.
   void advance() noexcept override {
     const auto alive = client_.lock();  // finishing a release may destroy the last Client
     if (!operation_.advance_and_clean_up()) return;
     for (const auto& lease : leases) {
       auto& renewal = lease->latest_renewal;
-      if (!renewal.result && renewal.may_run_later) renewal.failure = operation_.failure();
+      if (!renewal.result && !renewal.failure) renewal.failure = operation_.failure();
     }
     report_outcomes();
   }
@@ -56,6 +56,7 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
     auto reply = replies.begin();
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;
+      lease->on_extension_reply(*reply);
       lease->latest_renewal = renewal_of(*reply);
       if (is_transient_error(*reply)) refusal = &*reply;
       ++reply;
@@ -68,8 +69,10 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   /// step `exchange`.
   [[nodiscard]] Step begin(Connection&) override {
     commands_.clear();
+    const auto now = Time::clock::now();
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;
+      lease->end.on_extension_sent(now, lease->requested_duration);
       const auto expire = std::to_string(lease->requested_duration.count());
       add_call(commands_, extend_call(*lease->keys, lease->id, expire));
     }
@@ -78,8 +81,8 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   /// Returns the outcome of a renewal, given the reply to its extend script.
   [[nodiscard]] static Renewal renewal_of(const Reply& reply) {
     if (reply.kind == Reply::Kind::integer) return {script_result_of(reply)};
-    if (reply.is_error()) return {{}, false, failure_of(reply)};
-    return {{}, true, Failure{errc::protocol_error, "unexpected reply to the extend script"}};
+    if (reply.is_error()) return {{}, failure_of(reply)};
+    return {{}, Failure{errc::protocol_error, "unexpected reply to the extend script"}};
   }
 
   const std::weak_ptr<const void> client_;

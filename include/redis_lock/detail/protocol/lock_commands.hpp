@@ -116,12 +116,12 @@ inline void add_silent_release(Commands& commands, const Keys& keys, std::string
   return {keys.uses_sorted_set() ? &set_extend_script : &extend_script, {keys.lock}, {id, expire}};
 }
 
-/// Sets the lease of the lock to `expire` milliseconds from now, if it is held under `id`. Blocks,
-/// and returns the script's result. Throws Failure if the reply is an error.
-template <class Link>
-[[nodiscard]] ScriptResult extend(Link& link, const Keys& keys, std::string_view id,
-                                  std::string_view expire) {
-  return script_result_of(evaluate(link, extend_call(keys, id, expire)));
+/// Returns whether `reply` proves that an extension has not changed the lease. An unknown error
+/// does not: a proxy may report its own timeout for a command that Redis still runs.
+[[nodiscard]] inline bool refuses_extension(const Reply& reply) {
+  if (!reply.is_error()) return enum_of(reply, ScriptResult::gone) == ScriptResult::not_expirable;
+  return classify_error(reply.text) != ErrorClass::final || is_write_suspension(reply.text) ||
+         is_acl_error(reply) || is_about_missing_scripts(reply);
 }
 
 /// Returns the script call that frees everything that is held under these keys, and wakes waiters.

@@ -124,10 +124,8 @@ class QuorumKeeper final : public Loop::Job {
     for (const auto& each : leases) {
       auto& lease = static_cast<QuorumLease&>(*each);
       const auto result = extension_result(lease.quorum);
-      lease.latest_renewal = {result, false};
+      lease.latest_renewal = {result};
       if (!result) lease.latest_renewal.failure = channels_->no_majority_failure(&lease);
-      if (result && !is_lost(*result))
-        lease.shortest_extension_in_doubt = lease.quorum.certain_duration();
     }
     return true;
   }
@@ -150,11 +148,14 @@ class QuorumKeeper final : public Loop::Job {
     }
     try {
       while (!extension_result(quorum)) {
-        const auto lease_end = lease->expires_at.load();
+        // Wait before judging the nodes: until the next step, their failures are those of an
+        // earlier extension.
+        step_finished_.wait_until(guard, clamp_for_wait(lease->owned_until()));
+        if (extension_result(quorum)) break;
         if (quorum.majority_needs_failed_nodes())
           channels_->throw_unless_worth_retrying(lease.get(), end);
-        if (Time::clock::now() >= lease_end) throw channels_->no_majority_failure(lease.get());
-        step_finished_.wait_until(guard, clamp_for_wait(lease_end));
+        if (Time::clock::now() >= lease->owned_until())
+          throw channels_->no_majority_failure(lease.get());
       }
     } catch (...) {
       lease->quorum.abandon_extension();
@@ -213,10 +214,10 @@ class QuorumKeeper final : public Loop::Job {
     const auto now = Time::clock::now();
     if (!lease->deferred_unlock_report) {
       const auto due = channels_->queue_due_requests(lease, now);
-      // Publish the expiry time that a majority guarantees. A lock that has already expired stays
-      // lost.
-      const auto end = lease->quorum.rule().held_until();
-      if (end != Time::min() && lease->owned()) lease->expires_at = end;
+      // The queued requests are not sent yet, so a shorter lease is published before Redis has it.
+      // A lock that has already expired stays lost.
+      const auto* const end = lease->quorum.rule().majority_lease_end();
+      if (end && lease->owned()) lease->end.follow(*end);
       return lease->quorum.is_idle() ? std::nullopt : std::optional{due};
     }
     try {
@@ -262,7 +263,7 @@ class QuorumRenewal final : public RenewalJob {
       if (!keeper_.try_collect_renewal_results(leases, deadline))
         return loop_.schedule_at(*this, deadline);
     } catch (const std::exception&) {  // out of memory
-      for (const auto& lease : leases) lease->latest_renewal = {{}, false};
+      for (const auto& lease : leases) lease->latest_renewal = {};
     }
     cancel();
     report_outcomes();

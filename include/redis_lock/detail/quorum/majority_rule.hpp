@@ -9,7 +9,7 @@
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
-#include <redis_lock/detail/lock/lease.hpp>
+#include <redis_lock/detail/lock/lease_end.hpp>
 #include <redis_lock/detail/quorum/node_request.hpp>
 
 namespace redis_lock::detail {
@@ -34,7 +34,7 @@ class NodeKey : Pinned {
   /// that time or later.
   [[nodiscard]] Time confirmed_at() const noexcept { return confirmed_at_; }
   /// Returns the time until which the key is guaranteed not to expire.
-  [[nodiscard]] Time certain_until() const noexcept { return certain_until_; }
+  [[nodiscard]] Time certain_until() const noexcept { return lease_end_.certain_until(); }
 
   /// Returns the kind of the write request that awaits its reply, or Kind::none.
   [[nodiscard]] Kind pending_write() const noexcept { return pending_write_; }
@@ -53,10 +53,9 @@ class NodeKey : Pinned {
   friend class MajorityRule;
 
   std::string id_;
-  Time granted_at_{}, confirmed_at_{}, certain_until_{};
+  Time granted_at_{}, confirmed_at_{};
+  LeaseEnd lease_end_;
   milliseconds requested_lease_{};
-  /// The shortest lease among the extensions that got no reply, or milliseconds::max().
-  milliseconds shortest_lease_in_doubt_ = milliseconds::max();
   Kind pending_write_ = Kind::none;
   bool exists_ = false, is_claim_ = false;
 };
@@ -67,15 +66,14 @@ class NodeKey : Pinned {
 /// has a key that counts, and whose lease is certain.** Any two majorities share a node, and a node
 /// has only one key, so there cannot be two holders.
 ///
-/// 1. A key's lease is *certain* for minus_clock_drift(lease) from the time at which the request
-///    was sent.
+/// 1. A key's lease is *certain* until its LeaseEnd, which follows the requests to its node.
 /// 2. The keys with which the lock was acquired *count*, until a reply shows that they are gone.
 /// 3. A key that is granted later does not count yet. The lock might have been lost, and held by
 ///    another process, before that grant.
 /// 4. That key counts once a majority of the keys that already count has been confirmed by requests
 ///    that were sent after its grant. The lock has then been held without a gap.
 ///
-/// Majority and QuorumKeeper copy held_until() into Lease::expires_at, which owns_lock() compares
+/// Majority and QuorumKeeper copy majority_lease_end() into Lease::end, which owns_lock() compares
 /// with the clock. The keeper reports a loss if has_majority() is false after an extension, and
 /// never revives a lock that has expired.
 ///
@@ -93,7 +91,7 @@ class MajorityRule {
   /// Begins to hold the lock, and returns true, if a majority of the keys is certain beyond `now`.
   [[nodiscard]] bool try_acquire(Time now) {
     const auto is_certain = [now](const NodeKey& key) {
-      return key.exists_ && key.certain_until_ > now;
+      return key.exists_ && key.certain_until() > now;
     };
     if (!is_majority(is_certain)) return false;
     held_without_gap_until_ = now;
@@ -107,7 +105,14 @@ class MajorityRule {
   }
   /// Returns Time::min() if fewer than a majority of the keys count.
   [[nodiscard]] Time held_until() const {
-    return latest_reached_by_majority(&NodeKey::certain_until_);
+    const auto* const end = majority_lease_end();
+    return end ? end->certain_until() : Time::min();
+  }
+  /// Returns the LeaseEnd of the key whose expiry would end the majority. Returns null if fewer
+  /// than a majority of the keys count.
+  [[nodiscard]] const LeaseEnd* majority_lease_end() const {
+    const auto* const key = latest_reached_by_majority(&NodeKey::certain_until);
+    return key ? &key->lease_end_ : nullptr;
   }
   /// Returns the time up to which the replies prove that the lock has been held without a gap.
   [[nodiscard]] Time held_without_gap_until() const noexcept { return held_without_gap_until_; }
@@ -119,12 +124,8 @@ class MajorityRule {
     key.id_ = request.id;
     key.pending_write_ = request.kind;
     key.requested_lease_ = request.lease;
-    if (request.kind == Kind::extend) {  // an extension can also shorten the lease
-      key.certain_until_ =
-          std::min(key.certain_until_, after(request.sent_at, minus_clock_drift(request.lease)));
-    } else if (request.kind != Kind::release) {  // extensions of earlier ids cannot affect a new id
-      key.shortest_lease_in_doubt_ = milliseconds::max();
-    }
+    if (request.kind == Kind::extend)
+      key.lease_end_.on_extension_sent(request.sent_at, request.lease);
   }
   /// Applies a reply that was received at `now`. `has_found_key` is true if the request has created
   /// the key, or has found it with its id. Returns false, and does nothing, if the reply is no
@@ -142,25 +143,23 @@ class MajorityRule {
     key.is_claim_ = request.kind == Kind::blpop_then_set;
     key.pending_write_ = Kind::none;
     key.confirmed_at_ = request.sent_at;
-    if (key.is_claim_) {
-      key.certain_until_ = request.sent_at;  // nothing relies on a claim
+    if (request.kind == Kind::extend) {
+      key.lease_end_.on_confirmed();
     } else if (request.kind != Kind::release) {
-      const auto lease = std::min(request.lease, key.shortest_lease_in_doubt_);
-      key.certain_until_ = after(request.sent_at, minus_clock_drift(lease));
+      // Nothing relies on a claim.
+      key.lease_end_.on_granted(request.sent_at, key.is_claim_ ? milliseconds{} : request.lease);
     }
     extend_gapless_hold();
     return true;
   }
   /// Records that the node has answered the pending request with an error, and has not run it.
-  void on_refused(std::size_t node) noexcept { keys_[node].pending_write_ = Kind::none; }
-  /// Records that the pending request will get no reply. An extension may still run, even after a
-  /// later one, so its lease caps what later extensions guarantee.
-  void on_unanswered(std::size_t node) noexcept {
+  void on_refused(std::size_t node) noexcept {
     auto& key = keys_[node];
-    if (key.pending_write_ == Kind::extend)
-      key.shortest_lease_in_doubt_ = std::min(key.shortest_lease_in_doubt_, key.requested_lease_);
+    if (key.pending_write_ == Kind::extend) key.lease_end_.on_refused();
     key.pending_write_ = Kind::none;
   }
+  /// Records that the pending request will get no reply. An extension then stays in doubt.
+  void on_unanswered(std::size_t node) noexcept { keys_[node].pending_write_ = Kind::none; }
 
  private:
   template <class Predicate>
@@ -168,26 +167,25 @@ class MajorityRule {
     const auto count = std::count_if(keys_.begin(), keys_.end(), predicate);
     return static_cast<std::size_t>(count) >= majority_of(keys_.size());
   }
-  /// Returns the latest value that the member `time` reaches on a majority of the nodes, among the
-  /// keys that count. With five nodes, that is the third latest value. Returns Time::min() if fewer
+  /// Returns the key with the latest `time` that a majority of the nodes reaches, among the keys
+  /// that count. With five nodes, that is the key with the third latest time. Returns null if fewer
   /// than a majority of the keys count.
-  [[nodiscard]] Time latest_reached_by_majority(Time NodeKey::*time) const {
-    auto latest = Time::min();
+  [[nodiscard]] const NodeKey* latest_reached_by_majority(Time (NodeKey::*time)() const) const {
+    const NodeKey* latest = nullptr;
     for (const auto& key : keys_) {
-      if (!counts_toward_majority(key) || key.*time <= latest) continue;
+      if (!counts_toward_majority(key) || (latest && (key.*time)() <= (latest->*time)())) continue;
       const auto is_as_late = [&](const NodeKey& other) {
-        return counts_toward_majority(other) && other.*time >= key.*time;
+        return counts_toward_majority(other) && (other.*time)() >= (key.*time)();
       };
-      if (is_majority(is_as_late)) latest = key.*time;
+      if (is_majority(is_as_late)) latest = &key;
     }
     return latest;
   }
   /// Applies rule 4. Repeats, because a key that begins to count may allow a further advance.
   void extend_gapless_hold() {
-    for (auto before = Time::min(); before != held_without_gap_until_;) {
-      before = held_without_gap_until_;
-      held_without_gap_until_ =
-          std::max(before, latest_reached_by_majority(&NodeKey::confirmed_at_));
+    while (const auto* const key = latest_reached_by_majority(&NodeKey::confirmed_at)) {
+      if (key->confirmed_at_ <= held_without_gap_until_) return;
+      held_without_gap_until_ = key->confirmed_at_;
     }
   }
 

@@ -25,7 +25,7 @@ namespace redis_lock::detail {
 /// The Lease of one acquisition of a QuorumLock, with its state on every node.
 struct QuorumLease : Lease {
   /// Creates a lease that is not acquired yet, for `size` nodes and the duration `expire`.
-  QuorumLease(std::size_t size, milliseconds expire) : quorum(size, expire) {}
+  QuorumLease(std::size_t size, milliseconds expire) : Lease(expire), quorum(size, expire) {}
 
   /// Returns Event::Kind::released if the lock was held until its release, and Event::Kind::lost
   /// otherwise. If the replies to the release show a loss, records that loss in the lease. Call it
@@ -429,8 +429,9 @@ class NodeChannel {
     } catch (const Failure& refusal) {
       failure = refusal;
       consecutive_failures_ = 2;  // a retry would get the same error
+      const bool is_refusal = done.kind != RequestKind::extend || refuses_extension(replies_[0]);
       if (done.is_result_wanted)
-        done.lease->quorum.on_failure(node_index_, done.request, true, now);
+        done.lease->quorum.on_failure(node_index_, done.request, is_refusal, now);
     }
   }
   /// Parses the replies to the request `done`. Returns the result of its SET or script, and the

@@ -5,7 +5,6 @@
 
 #include <algorithm>
 #include <array>
-#include <chrono>
 #include <cstddef>
 #include <optional>
 #include <string>
@@ -140,8 +139,8 @@ class QuorumState : Pinned {
     node.backoff = is_new_state ? milliseconds{} : next_backoff(node);
     node.retry_at = now + node.backoff;
   }
-  /// Schedules a retry. If `is_refusal` is true, the node replied with an error. Otherwise no reply
-  /// will come, and the request may have run or may still run.
+  /// Schedules a retry. If `is_refusal` is true, the node has replied with an error. Otherwise the
+  /// request may have run or may still run, and no further reply will come.
   void on_failure(std::size_t i, const NodeRequest& request, bool is_refusal, Time now) {
     auto& node = nodes_[i];
     if (request.kind == Kind::read_holder) {
@@ -265,10 +264,6 @@ class QuorumState : Pinned {
       return rule_.counts_toward_majority(node.key) &&
              (node.key.confirmed_at() >= operation_began_at_ || may_reply);
     });
-  }
-  /// Returns how long the lock is guaranteed to be held, counted from the latest start_extension().
-  [[nodiscard]] milliseconds certain_duration() const {
-    return std::chrono::duration_cast<milliseconds>(rule_.held_until() - operation_began_at_);
   }
   /// Returns the time until which a release waits for the reply of the first node that has the key,
   /// provided that the node is near. If this thread then locks again, the first waiter on that node

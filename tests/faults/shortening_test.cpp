@@ -1,0 +1,111 @@
+// Extensions that shorten a lease, as the holder's other threads see them.
+
+#include <future>
+#include <stop_token>
+
+#include "role_fault.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+class ShorteningExtension : public OnEachRole {
+ protected:
+  /// Acquires the name through the proxies, and calls `test` with the lock object.
+  template <class Test>
+  void while_held(const Options& options, const Test& test) {
+    const auto clients = proxies.clients("command_timeout=1m&retry_for=0");
+    const auto run = [&](auto&& lock) {
+      lock.lock();
+      lock.extend();  // loads the script
+      test(lock);
+    };
+    if (role == Role::lock) run(Lock{clients.front(), name, options});
+    if (role == Role::writer) run(SharedLock{clients.front(), name, options});
+    if (role == Role::permit) run(Semaphore{clients.front(), name, 1, options});
+    if (role == Role::quorum) run(QuorumLock{clients, name, options});
+  }
+  /// Calls `lock.extend(lease)` on another thread. The future has the error, if there is one.
+  template <class AnyLock>
+  static std::future<std::error_code> start_extend(AnyLock& lock, milliseconds lease) {
+    return std::async(std::launch::async,
+                      [&lock, lease] { return error_of([&] { lock.extend(lease); }); });
+  }
+
+  Proxies proxies{servers};
+};
+INSTANTIATE_TEST_SUITE_P(, ShorteningExtension,
+                         Values(Role::lock, Role::quorum, Role::writer, Role::permit), by_role);
+
+TEST_P(ShorteningExtension, EndsTheHoldBeforeItsReplyArrives) {
+  RecordedErrors losses;
+  while_held(losses.lost_from(renewed_for(1h)), [&](auto& lock) {
+    const auto lost = lock.lost_token();
+    proxies.each([](Proxy& proxy) { proxy.delay_replies(1h); });
+    auto extension = start_extend(lock, 100ms);
+    LockActor next{role, servers.clients(), name, leased_for(60s)};
+    EXPECT_TRUE(eventually([&] { return next.try_once(); }));
+    EXPECT_LT(lock.expires_at(), steady_clock::now());
+    EXPECT_TRUE(eventually([&] { return lost.stop_requested() && losses.count() == 1; }));
+    EXPECT_FALSE(lock.owns_lock());
+    proxies.each([](Proxy& proxy) {
+      proxy.delay_replies(0ms);
+      proxy.drop_connections();
+    });
+    EXPECT_TRUE(extension.get());
+  });
+}
+
+TEST_P(ShorteningExtension, CostsNothingIfRedisRefusesIt) {
+  while_held(renewed_for(1h), [&](auto& lock) {
+    servers.command("CONFIG", "SET", "min-replicas-to-write", 1);
+    EXPECT_TRUE(start_extend(lock, 1min).get());
+    servers.command("CONFIG", "SET", "min-replicas-to-write", 0);
+    // A QuorumLock returns before its last node has replied.
+    EXPECT_TRUE(eventually([&] { return lock.expires_at() > steady_clock::now() + 50min; }));
+    EXPECT_TRUE(eventually([&] { return !start_extend(lock, 2h).get(); }));
+    EXPECT_GT(lock.expires_at(), steady_clock::now() + 110min);
+  });
+}
+
+using ShortenedLease = OnOwnServer;
+
+TEST_F(ShortenedLease, StaysLostAfterALateRefusal) {
+  Proxy proxy{server.endpoint()};
+  Lock lock{proxy.uri("command_timeout=1m&retry_for=0"), name, leased_for(1h)};
+  lock.lock();
+  lock.extend();
+  proxy.hold("EVALSHA");
+  auto extension =
+      std::async(std::launch::async, [&] { return error_of([&] { lock.extend(50ms); }); });
+  EXPECT_TRUE(eventually([&] { return !lock.owns_lock(); }));
+  redis.command("CONFIG", "SET", "min-replicas-to-write", 1);
+  proxy.deliver_held();
+  EXPECT_TRUE(extension.get());
+  EXPECT_FALSE(lock.owns_lock());
+}
+
+TEST_F(ShortenedLease, IsAssumedAfterAnErrorThatAProxyMayHaveMadeUp) {
+  const FakeServer proxy{FakeServer::each_command([](const Command& command) -> std::string {
+    if (command.back() == "60000") return "-ERR Connection timed out\r\n";
+    return command.front() == "SET" ? "+OK\r\n" : ":0\r\n";
+  })};
+  Lock lock{proxy.uri(), name, leased_for(1h)};
+  lock.lock();
+  EXPECT_EQ(error_of([&] { lock.extend(1min); }), errc::server_error);
+  EXPECT_LT(lock.expires_at(), steady_clock::now() + 1min);
+}
+
+TEST_F(ShortenedLease, IsAssumedAfterARenewalThatWasResent) {
+  Proxy proxy{server.endpoint()};
+  const Client client{proxy.uri("command_timeout=1m")};
+  Lock lock{client, name, renewed_for(3s)};
+  lock.lock();
+  lock.extend();
+  proxy.inject("EVALSHA", Fault::lose_request);
+  ASSERT_TRUE(eventually([&] { return proxy.faults_left() == 0; }));
+  lock.extend(1h);  // waits for the renewal, whose first attempt Redis might still run
+  EXPECT_LT(lock.expires_at(), steady_clock::now() + 3s);
+}
+
+}  // namespace
+}  // namespace redis_lock_test
