@@ -39,7 +39,7 @@ inline bool looks_like_time(const std::string& text, long long now) {
 /// A name of its own on the shared server, for a SharedLock and a Semaphore.
 class OnSharedTypes : public OnRedis {
  protected:
-  /// Returns whether a release has woken all who wait, before the ends of their slices: those of 3 s.
+  /// Returns whether a release has woken all waiters before their BLPOPs of 3 s have timed out.
   [[nodiscard]] bool all_are_woken() {
     return eventually([&] { return waiters() == 0; }, 1500ms);
   }

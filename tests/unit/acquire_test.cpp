@@ -42,7 +42,7 @@ TEST_F(Waiting, CountsTheLeaseFromBeforeTheWrite) {
   redis.there = 100ms;
   redis.back = 200ms;
   redis.hold_for(4000ms);
-  EXPECT_EQ(ms(acquire(30s)), 300 + 3300 + 30'000);  // behind the first attempt and a slice
+  EXPECT_EQ(ms(acquire(30s)), 300 + 3300 + 30'000);  // after the first attempt and one BLPOP
   EXPECT_EQ(now(), 4200);
 }
 
@@ -83,10 +83,10 @@ TEST_F(Waiting, PausesWhileTheClusterMovesTheKeys) {
   };
   EXPECT_FALSE(acquire(30s, start + 120ms));
   EXPECT_THAT(redis.pauses, ElementsAre(50ms, 50ms, 50ms));
-  EXPECT_THAT(redis.slices(), ElementsAre("0.120", "0.070", "0.020"));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("0.120", "0.070", "0.020"));
   redis.cancelled_at = FakeClock::time + 70ms;
   EXPECT_FALSE(acquire(30s));
-  EXPECT_EQ(redis.slices().size(), 5U) << "none behind the pause in which it was cancelled";
+  EXPECT_EQ(redis.blpop_timeouts().size(), 5U) << "none behind the pause in which it was cancelled";
 }
 
 TEST_F(LateGrant, IsFreedByTheReleaseScript) {
@@ -238,7 +238,8 @@ TEST_F(Deadline, IsNotMovedBySignals) {
   for (auto time = 10ms; time < 600ms; time += 10ms) redis.in(time, [&] { redis.signal(); });
   EXPECT_FALSE(acquire(30s, start + 505ms));
   EXPECT_EQ(now(), 505);
-  EXPECT_EQ(redis.slices().size(), 51U) << "a look removes only what is there before it waits";
+  EXPECT_EQ(redis.blpop_timeouts().size(), 51U)
+      << "a look removes only what is there before it waits";
 }
 
 TEST_F(Deadline, StillAllowsALockFreedExactlyThen) {
@@ -250,9 +251,9 @@ TEST_F(Cancelling, EndsTheWaitAfterTheCurrentBlpop) {
   redis.hold("somebody", 30s);
   redis.cancelled_at = start + 3100ms;
   EXPECT_FALSE(acquire(30s));
-  EXPECT_EQ(redis.slices().size(), 2U);
+  EXPECT_EQ(redis.blpop_timeouts().size(), 2U);
   EXPECT_FALSE(acquire(30s));
-  EXPECT_EQ(redis.slices().size(), 2U) << "it was cancelled before";
+  EXPECT_EQ(redis.blpop_timeouts().size(), 2U) << "it was cancelled before";
   redis.free();
   EXPECT_TRUE(acquire(30s)) << "a grant is not thrown away";
 }
@@ -274,7 +275,7 @@ TEST_F(Refusal, ForAWrongKeyTypeQuotesTheServer) {
     EXPECT_STREQ(failure.what(),
                  "WRONGTYPE Operation against a key holding the wrong kind of value");
   }
-  EXPECT_THAT(redis.slices(), IsEmpty());
+  EXPECT_THAT(redis.blpop_timeouts(), IsEmpty());
 }
 
 TEST_F(Refusal, OfReleasesIsAnErrorOfTheFirstAttempt) {

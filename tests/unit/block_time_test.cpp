@@ -8,8 +8,8 @@ class BlockTime : public OneWaiter {
  protected:
   using nanoseconds = std::chrono::nanoseconds;
 
-  /// The first slice, as text, of a lock with this expiry, behind a holder with this lease, of a
-  /// caller with this patience.
+  /// Returns the timeout of the first BLPOP, as text. The caller asks for the lease `expire`, and
+  /// waits for at most `patience`.
   [[nodiscard]] std::string first(milliseconds expire,
                                   std::optional<milliseconds> lease_of_holder = {},
                                   nanoseconds patience = nanoseconds::max()) const {
@@ -19,8 +19,8 @@ class BlockTime : public OneWaiter {
     fresh.hold("somebody", lease_of_holder);
     const auto deadline = patience == patience.max() ? never : FakeClock::time + patience;
     static_cast<void>(acquisition(expire, deadline).run(fresh));
-    const auto slices = fresh.slices();
-    return slices.size() == 1 ? slices.front() : "not one slice";
+    const auto timeouts = fresh.blpop_timeouts();
+    return timeouts.size() == 1 ? timeouts.front() : "not one BLPOP";
   }
 };
 
@@ -29,7 +29,7 @@ TEST_F(BlockTime, IsTheLeastOfItsLimits) {
     milliseconds expire;
     std::optional<milliseconds> lease_of_holder;
     nanoseconds patience;
-    const char* slice;
+    const char* timeout;
   } table[] = {
       {30s, {}, nanoseconds::max(), "3.000"},  // the longest
       {no_expiry, {}, nanoseconds::max(), "3.000"},
@@ -44,8 +44,8 @@ TEST_F(BlockTime, IsTheLeastOfItsLimits) {
       {3003ms, {}, nanoseconds::max(), "1.001"},
       {3s, {}, nanoseconds::max(), "1.000"},  // a second if the lease is short
       {1ms, {}, nanoseconds::max(), "1.000"}};
-  for (const auto& [expire, lease_of_holder, patience, slice] : table)
-    EXPECT_EQ(first(expire, lease_of_holder, patience), slice);
+  for (const auto& [expire, lease_of_holder, patience, timeout] : table)
+    EXPECT_EQ(first(expire, lease_of_holder, patience), timeout);
 }
 
 TEST_F(BlockTime, IsASecondWhereCancellationIsNoticedLate) {
@@ -55,22 +55,22 @@ TEST_F(BlockTime, IsASecondWhereCancellationIsNoticedLate) {
 }
 
 TEST_F(BlockTime, KeepsItsBoundsWhateverTtlTheServerReports) {
-  for (const auto& [left, slice] : {std::pair{0LL, "0.005"},  // in its last millisecond
-                                    {-2LL, "0.005"},          // freed in between
-                                    {std::numeric_limits<long long>::max() - 1, "3.000"}}) {
+  for (const auto& [left, timeout] : {std::pair{0LL, "0.005"},  // in its last millisecond
+                                      {-2LL, "0.005"},          // freed in between
+                                      {std::numeric_limits<long long>::max() - 1, "3.000"}}) {
     redis.instead = [left = left](const Exchange& exchange) {
       if (exchange.waits()) return Replies{nil(), status("OK"), integer(0)};
       return Replies{nil(), integer(left)};
     };
     ASSERT_TRUE(acquire(30s));
-    EXPECT_EQ(redis.slices().back(), slice);
+    EXPECT_EQ(redis.blpop_timeouts().back(), timeout);
   }
 }
 
 TEST_F(BlockTime, IsPassedToTheConnectionAsItsWait) {
   redis.hold("somebody", 10s);
   EXPECT_FALSE(acquire(30s, start + 7300ms));
-  EXPECT_THAT(redis.slices(), ElementsAre("3.000", "3.000", "1.300"));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "3.000", "1.300"));
   ASSERT_EQ(redis.exchanges.size(), 4U);
   EXPECT_EQ(redis.exchanges[1].wait, 3000ms);
   EXPECT_EQ(redis.exchanges[3].wait, 1300ms);
@@ -85,7 +85,7 @@ class WholeSeconds : public OneWaiter {
 TEST_F(WholeSeconds, AreUsedOnceTheServerRefusedAFraction) {
   redis.hold("somebody", 1h);
   EXPECT_FALSE(acquire(30s, start + 5s));
-  EXPECT_THAT(redis.slices(), ElementsAre("3.000", "3", "2"));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "3", "2"));
   EXPECT_TRUE(redis.capabilities().blpop_needs_whole_seconds);
   EXPECT_EQ(now(), 5000);
   ASSERT_EQ(redis.exchanges.size(), 4U);
@@ -97,13 +97,13 @@ TEST_F(WholeSeconds, LoseNoGrantToTheRefusedFraction) {
   redis.there = 100ms;
   redis.in(150ms, [&] { redis.free(); });  // while the BLPOP that will be refused is under way
   EXPECT_TRUE(acquire(30s));
-  EXPECT_THAT(redis.slices(), ElementsAre("3.000"));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000"));
 }
 
 TEST_F(WholeSeconds, AreRoundedDownAndTheRestIsPauses) {
   redis.hold("somebody", 1h);
   EXPECT_FALSE(acquire(30s, start + 2320ms));
-  EXPECT_THAT(redis.slices(), ElementsAre("2.320", "2"));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("2.320", "2"));
   EXPECT_THAT(redis.pauses, ElementsAre(50ms, 50ms, 50ms, 50ms, 50ms, 50ms, 20ms));
   EXPECT_EQ(now(), 2320);
   EXPECT_EQ(redis.exchanges.size(), 10U) << "the last one is at the deadline";
@@ -120,7 +120,7 @@ TEST_F(WholeSeconds, OverrunADeadlineNoLongerThanTheServer) {
   EXPECT_EQ(now(), 4000);
   EXPECT_FALSE(acquire(30s, FakeClock::time + 1s));
   EXPECT_EQ(now(), 5500);
-  EXPECT_THAT(redis.slices(), ElementsAre("3.000", "3", "1"));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "3", "1"));
 }
 
 TEST_F(WholeSeconds, ThatAreRefusedTooAreAFault) {
