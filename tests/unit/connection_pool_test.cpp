@@ -231,6 +231,24 @@ TEST_F(PoolRules, ARefusedReleaseDoesNotStayWithTheWaiterThatReadsTheRefusal) {
   }
 }
 
+TEST_F(PoolRules, AWakeUpIsResentUnlessItsWaitWasEndedByAHalfClose) {
+  for (const bool is_stopped : {false, true}) {
+    auto connection = open_working();
+    if (is_stopped)
+      (void)connection->begin_exchange(Commands{}.add({"BLPOP", "a", "0"}), Time::clock::now());
+    connection->send_deferred_release(PendingRelease::wake_only(
+        std::make_shared<const ReleaseTarget>(release()->release_target())));
+    connection->send_deferred_release(release());
+    if (is_stopped) connection->half_close();
+    pool.give_back(std::move(connection));
+    sockets.back().peer_closes();
+    ASSERT_TRUE(eventually([&] { return (void)pool.maintain(), resent.first() != nullptr; }));
+    int count = 0;
+    while (resent.take()) ++count;
+    EXPECT_EQ(count, is_stopped ? 1 : 2) << "the release is resent in both cases";
+  }
+}
+
 TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
   auto connection = open_working();
   connection->send_deferred_release(release());

@@ -76,6 +76,8 @@ class PendingRelease : Pinned {
     return release;
   }
 
+  [[nodiscard]] bool is_wake_only() const noexcept { return command_form_ == CommandForm::wake; }
+
   [[nodiscard]] const ReleaseTarget& release_target() const noexcept { return *target_; }
   /// Returns the lock's key, which selects the server in a cluster.
   [[nodiscard]] const std::string& key() const noexcept { return target_->keys->lock; }
