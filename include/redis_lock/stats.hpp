@@ -37,7 +37,8 @@ struct Stats {
   /// Locks that unlock() could not release, because Redis was unreachable. They become free when
   /// their leases expire.
   std::uint64_t abandoned = 0;
-  /// Connections that were opened to replace a broken one, or one that the server closed.
+  /// Connections that were opened to replace a broken one, or one that the server closed. A wait
+  /// that is stopped or cancelled closes its own connection, which does not count.
   std::uint64_t reconnects = 0;
   /// Total time from the call to the acquisition, of all calls that acquired.
   std::chrono::nanoseconds total_wait{};

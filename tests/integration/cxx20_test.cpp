@@ -84,6 +84,19 @@ TEST_F(LockStoppable, StoppedWhileReplicasAreWaitedForTakesNothing) {
   EXPECT_TRUE(eventually([this] { return !redis.exists(key); }));
 }
 
+TEST_F(LockStoppable, CountsNoReconnect) {
+  held_by_somebody();
+  Lock lock{client, name};
+  for (int round = 0; round < 3; ++round) {
+    std::jthread waiter{[&](std::stop_token token) { EXPECT_FALSE(lock.lock(token)); }};
+    ASSERT_TRUE(are_waiting(1));
+    waiter = {};
+    ASSERT_TRUE(are_waiting(0));
+    std::this_thread::sleep_for(150ms);  // the pool notices within 0.1 s that the server has closed
+  }
+  EXPECT_EQ(client.stats().reconnects, 0U);
+}
+
 TEST_F(LockStoppable, OverABorrowedContext) {
   held_by_somebody();
   const auto context = connect_to_lend(redis_lock::Endpoint::parse(test_uri()));

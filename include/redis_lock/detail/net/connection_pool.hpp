@@ -266,13 +266,15 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
            Time::clock::now() >= after(connection.oldest_pending_request_at(), command_timeout_);
   }
 
-  /// Closes a connection that has failed.
+  /// Closes a connection that has failed, or that a stopped wait has made unusable. Only the first
+  /// kind makes the next new connection count as a reconnect.
   void close(std::unique_ptr<Connection> connection) noexcept {
     reservations_.forget_and_restart_waits(*connection);
     last_failure_at_ = Time::clock::now();
     auto unanswered = connection->take_unanswered_releases();
     if (connection->has_pending_replies()) connection->discard_unsent_on_close();
-    if (!connection->is_ask_target()) counters_.connection_failed();
+    const bool was_stopped = connection->is_half_closed() || connection->cancelled();
+    if (!was_stopped && !connection->is_ask_target()) counters_.connection_failed();
     connection.reset();
     resend(std::move(unanswered));
   }
