@@ -49,7 +49,11 @@ struct CacheTerms {
   /// others get the old value immediately. The default, 0, disables this rule. If refresh_after is
   /// set too, whichever comes first applies.
   ///
-  /// If create() fails then, the old value stays until it expires, and Options::on_error receives
+  /// A caller tries only once to lock the value for the refresh. If that fails, for example because
+  /// Redis refuses writes, the caller gets the old value, and Options::on_error receives
+  /// errc::refresh_failed.
+  ///
+  /// If create() fails, the old value stays until it expires, and Options::on_error receives
   /// errc::refresh_failed. The value's lock then stays held for a second, so that no process tries
   /// again sooner. The same pause follows if the new value cannot be stored, or is due for a
   /// refresh itself. The pause ends early when the value expires.

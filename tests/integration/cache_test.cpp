@@ -576,6 +576,21 @@ TEST_F(CacheInTrouble, PausesAfterARefreshThatIsNotStored) {
   EXPECT_GE(watch.elapsed(), 1s - clock_error);
 }
 
+TEST_F(CacheInTrouble, ReturnsTheOldValueWithoutRetriesWhileWritesAreRefused) {
+  redis.command("SET", "cache:key", "old", "PX", 600'000);
+  redis.say("CONFIG SET min-replicas-to-write 1");
+  redis_lock::CacheTerms terms;
+  terms.refresh_before = 1h;
+  Cache patient{Client{server.uri("retry_for=20s")}};
+  const Stopwatch watch;
+  EXPECT_EQ(patient.get_or_create(
+                "key", 2h, [] { return "fresh"; }, options, terms),
+            "old");
+  EXPECT_LT(watch.elapsed(), 10s);
+  EXPECT_EQ(reported, 1);
+  EXPECT_THAT(complaints, HasSubstr("NOREPLICAS"));
+}
+
 TEST_F(CacheInTrouble, CountsAFailedOperation) {
   const Client client{server.uri("retry_for=0")};
   options.on_wait_ended = [this](const redis_lock::EndedWait& wait) {

@@ -426,7 +426,8 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   };
   auto old = *std::move(found.value);
   try {
-    const std::unique_lock guard{static_cast<Lock&>(mutex), std::try_to_lock};
+    // try_lock() would retry for retry_for while Redis refuses writes, although the old value is here.
+    const std::unique_lock guard{static_cast<Lock&>(mutex), std::chrono::milliseconds::zero()};
     if (!guard) return old;
     try {
       find_now();  // another caller may have just refreshed the value
