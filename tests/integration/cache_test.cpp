@@ -637,6 +637,25 @@ TEST_F(CacheInTrouble, AfterMaxWaitComputesWithoutStoring) {
   EXPECT_EQ(reported, 0);
 }
 
+TEST_F(CacheInTrouble, KeepsToMaxWaitBesideAThreadThatHasNoLimit) {
+  std::promise<void> has_begun, may_end;
+  auto unlimited = std::async(std::launch::async, [&] {
+    return cache.get_or_create("key", 60s, [&] {
+      has_begun.set_value();
+      may_end.get_future().wait_for(patience);
+      return "slow";
+    });
+  });
+  has_begun.get_future().wait();
+  for (const auto max_wait : {100ms, 0ms}) {
+    const Stopwatch watch;
+    EXPECT_EQ(get_or_create([] {}, {max_wait}), "fresh");
+    EXPECT_GE(watch.elapsed(), max_wait);
+  }
+  may_end.set_value();
+  EXPECT_EQ(unlimited.get(), "slow");
+}
+
 TEST_F(CacheInTrouble, LetsOneCallerOfAProcessCompute) {
   redis_lock::CacheTerms terms{1500ms, redis_lock::CacheTerms::WhenAway::compute};
   for (const bool is_away : {false, true}) {

@@ -398,10 +398,9 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
       return mutex.compute(detail::FunctionRef<std::string(Lock&)>{create_value});
     };
     const auto leads = [&] { return stores && mutex.owns_lock(); };
-    const bool is_apart = terms.max_wait > terms.max_wait.zero();
     // Concurrent callers in this process share one computation, even with different Clients.
     auto value = detail::SharedValue{mutex.value_identity()}.compute_or_await(
-        asked, detail::FunctionRef<bool()>{leads}, is_apart ? terms.max_wait : no_expiry,
+        asked, detail::FunctionRef<bool()>{leads}, terms.max_wait,
         detail::FunctionRef<std::string()>{compute});
     if (!leads()) return value;
     try {

@@ -73,6 +73,7 @@ class SharedValue : Pinned {
     auto& entry = entry_->second;
     if (is_counted_as_computing_) {
       --entry.computing_callers;
+      if (has_zero_wait_) --entry.computing_with_zero_wait;
       entry.computation_ended.notify_all();
     }
     if (--entry.caller_count == 0) table_.entries.erase(entry_);
@@ -84,30 +85,34 @@ class SharedValue : Pinned {
   /// or from `compute`. Call it at most once. This caller computes if any of the following holds:
   ///
   /// - No other computation of the value is running.
-  /// - The latest computation has outlasted the `interval` that its own caller passed.
+  /// - `max_wait` is positive, and the latest computation has outlasted it.
+  /// - `max_wait` is not positive, and no other such caller is computing. These callers would
+  ///   otherwise all compute at the same time.
   /// - `holds_lock()` returns true, so that this caller has to store the value.
   ///
   /// If `compute` throws, its caller gets the exception, and the next caller computes.
   [[nodiscard]] std::string compute_or_await(Time called, const FunctionRef<bool()>& holds_lock,
-                                             milliseconds interval,
+                                             milliseconds max_wait,
                                              const FunctionRef<std::string()>& compute) {
     auto& entry = entry_->second;
     const bool began_with_lock = holds_lock();
+    has_zero_wait_ = max_wait <= max_wait.zero();
+    const auto& awaited_count =
+        has_zero_wait_ ? entry.computing_with_zero_wait : entry.computing_callers;
     std::unique_lock guard{table_.mutex};
     while (!began_with_lock) {
       if (const auto value = entry.latest_computed.value_for(called)) {
         guard.unlock();  // other callers need not wait for the copy
         return *value;
       }
-      if (entry.computing_callers == 0 ||
-          Time::clock::now() >= entry.parallel_computation_allowed_at)
-        break;
-      entry.computation_ended.wait_until(guard,
-                                         clamp_for_wait(entry.parallel_computation_allowed_at));
+      const auto give_up_at = has_zero_wait_ ? never : after(entry.latest_began_at, max_wait);
+      if (awaited_count == 0 || Time::clock::now() >= give_up_at) break;
+      entry.computation_ended.wait_until(guard, clamp_for_wait(give_up_at));
     }
     const auto begun = Time::clock::now();
-    entry.parallel_computation_allowed_at = after(begun, interval);
+    entry.latest_began_at = begun;
     ++entry.computing_callers;
+    if (has_zero_wait_) ++entry.computing_with_zero_wait;
     is_counted_as_computing_ = true;
     guard.unlock();
     auto value = compute();
@@ -123,8 +128,9 @@ class SharedValue : Pinned {
   struct Entry {
     std::size_t caller_count = 0;  // the last one erases the entry
     Queue queue;
-    std::size_t computing_callers = 0;       // the number of callers that are computing
-    Time parallel_computation_allowed_at{};  // from then on, another caller may compute in parallel
+    std::size_t computing_callers = 0;         // the number of callers that are computing
+    std::size_t computing_with_zero_wait = 0;  // how many computing callers have a max_wait of 0
+    Time latest_began_at{};                    // when the latest computation began
     Result latest_computed;
     std::condition_variable computation_ended;
   };
@@ -136,6 +142,7 @@ class SharedValue : Pinned {
   Table& table_ = process_singleton<Table>();
   std::map<std::string, Entry>::iterator entry_;
   bool is_counted_as_computing_ = false;  // this caller is counted in Entry::computing_callers
+  bool has_zero_wait_ = false;            // this caller's max_wait is not positive
 };
 
 }  // namespace redis_lock::detail
