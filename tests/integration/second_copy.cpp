@@ -2,7 +2,12 @@
 
 #include "second_copy.hpp"
 
+#include <chrono>
+#include <cstdlib>
 #include <mutex>
+#include <thread>
+
+#include <redis_lock/leader.hpp>
 
 namespace {
 
@@ -22,7 +27,13 @@ std::error_code run_script(const redis_lock::Client& client, const std::string& 
   return error.code();
 }
 
+void lead_and_exit(const redis_lock::Client& client, const std::string& name, int status) {
+  const redis_lock::Leader leader{client, name,
+                                  [status](std::stop_token, std::uint64_t) { std::exit(status); }};
+  for (;;) std::this_thread::sleep_for(std::chrono::hours{1});
+}
+
 }  // namespace
 
 extern "C" __attribute__((visibility("default")))
-const SecondCopy second_copy{lock, lock_shared, locked, run_script};
+const SecondCopy second_copy{lock, lock_shared, locked, run_script, lead_and_exit};

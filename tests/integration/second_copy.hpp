@@ -15,4 +15,6 @@ struct SecondCopy {
   /// library catches, or an empty code.
   std::error_code (*run_script)(const redis_lock::Client&, const std::string& name,
                                 const char* script);
+  /// Makes a Leader whose function calls exit() with `status`. Never returns.
+  void (*lead_and_exit)(const redis_lock::Client&, const std::string& name, int status);
 };

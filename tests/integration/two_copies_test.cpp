@@ -74,5 +74,25 @@ TEST_F(TwoCopies, CatchTheErrorsOfALockOnTheClientOfTheOther) {
   EXPECT_EQ(with_second_copy(test), 0);
 }
 
+TEST_F(TwoCopies, BothNoticeAnExitInTheFunctionOfALeader) {
+  /// Gives a waiter whose static lock was destroyed the time to abort the process.
+  struct SlowToDestroy {
+    ~SlowToDestroy() { std::this_thread::sleep_for(200ms); }
+  };
+  const auto test = [&](const SecondCopy& other) {
+    // The first acquisition registers this copy's exit handler, which so runs after the destructors
+    // of the static objects below.
+    Lock holder{client, name};
+    holder.lock();
+    static const SlowToDestroy slow;
+    static Lock awaited{client, name};
+    std::thread{[] { const std::lock_guard guard{awaited}; }}.detach();
+    if (!are_waiting(1)) return 1;
+    other.lead_and_exit(client, name + "-leader", 7);
+    return 2;
+  };
+  EXPECT_EQ(with_second_copy(test), 7);
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -9,6 +9,7 @@
 
 #include <redis_lock/client.hpp>
 #include <redis_lock/detail/base/config.hpp>
+#include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/version_check.hpp>
 #include <redis_lock/detail/lock/client_state.hpp>
@@ -32,8 +33,16 @@ REDIS_LOCK_DEFINITION EntryPoints<ClientState> EntryPoints<ClientState>::of_this
   const auto send = [](Connection& connection, const Commands& commands) {
     return connection.exchange(commands);
   };
-  return {create, &ClientState::run_inline<FunctionRef<bool(Connection&)>>, send,
-          &Connection::check_alive, &ClientState::keep_alive_if_exiting};
+  const auto run_as_library_thread = [](const FunctionRef<void()>& work) {
+    const ExitState::LibraryThread library_thread;
+    work();
+  };
+  return {create,
+          &ClientState::run_inline<FunctionRef<bool(Connection&)>>,
+          send,
+          &Connection::check_alive,
+          &ClientState::keep_alive_if_exiting,
+          run_as_library_thread};
 }
 
 }  // namespace detail

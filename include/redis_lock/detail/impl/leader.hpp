@@ -132,6 +132,10 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     /// Waits for the running callbacks of the lock, and prevents further ones.
     void close() noexcept { state().close(); }
 
+    [[nodiscard]] detail::EntryPoints<detail::ClientState> client_entry_points() const {
+      return state().backend().client().entry_points();
+    }
+
     /// Returns the full id of the holder, which differs in each term. Returns nothing if the lock
     /// is free, is only reserved, or is held by this instance. Unlike owner(), the call can be
     /// cancelled while Redis is unreachable.
@@ -152,9 +156,16 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   };
 
   /// Starts a thread that runs `work`, and returns it. Throws Error if no thread can be started.
+  ///
+  /// Two copies of the library must notice an exit() on that thread: this copy, and the one that
+  /// made the Client, in which the Client's locks run. They differ if the Leader is in a plugin.
   [[nodiscard]] std::thread start_thread(std::function<void()> work) const {
+    auto run = [body = std::move(work), entry_points = lock_.client_entry_points()] {
+      const detail::ExitState::LibraryThread library_thread;
+      entry_points.run_as_library_thread(detail::FunctionRef<void()>{body});
+    };
     return detail::with_error_context("Leader", lock_.name(),
-                                      [&] { return detail::spawn_thread(std::move(work)); });
+                                      [&] { return detail::spawn_thread(std::move(run)); });
   }
   /// Asks both threads to stop, and joins `thread`. If `thread` is the calling thread, detaches it
   /// instead.
@@ -195,7 +206,6 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// The body of the campaign thread: runs rounds until stop is requested. Thread-safety analysis
   /// is off, because clang does not see that run_term() releases the lock.
   REDIS_LOCK_NOT_ANALYSED void run_rounds() noexcept {
-    const detail::ExitState::LibraryThread library_thread;
     thread_local const ReleaseAtExit release_at_exit;
     current_campaign() = this;
     constexpr detail::milliseconds longest_pause{5000};
@@ -245,7 +255,6 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// each term of another instance, until stop is requested. `on_other` may destroy this object.
   /// The destructor requests stop, so the loop then ends without touching any member.
   void watch_other_leaders(const OnOtherLeader& on_other) noexcept {
-    const detail::ExitState::LibraryThread library_thread;
     const auto stop = stop_request_;
     std::optional<std::string> reported, seen;
     while (!stop->requested()) {

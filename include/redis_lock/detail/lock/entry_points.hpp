@@ -76,6 +76,8 @@ struct EntryPoints<ClientState> {
   Replies (*exchange)(Connection&, const Commands&);
   void (Connection::*check_alive)();
   void (*keep_alive_if_exiting)(const std::shared_ptr<ClientState>&) noexcept;
+  /// Runs `work` under an ExitState::LibraryThread of the copy of the library that made the Client.
+  void (*run_as_library_thread)(const FunctionRef<void()>& work);
 
   /// Returns the table of this copy of the library. Defined in impl/client.hpp.
   [[nodiscard]] static EntryPoints of_this_copy();
