@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
 # Runs the integration, conformance and fault tests against several servers:
-#   tests/matrix.sh                              all of: redis-7.0 slow valkey redis-8
+#   tests/matrix.sh                              all of: redis-7.0 slow valkey valkey-9 redis-8
 #   tests/matrix.sh valkey                       these only
 #   tests/matrix.sh --build build/asan valkey    with the tests of another build folder than build/gcc
 # redis-7.0 is Debian 12's redis-server, and slow is the same server with a pause in each turn of its
-# event loop. The others are not installed: valkey comes from Debian 12's backports, and redis-8 from
-# Debian 13. Each is unpacked under build/servers/, and started with its own libraries. The tests are
-# built first if they are not up to date.
+# event loop. The others are not installed: valkey comes from Debian 12's backports, redis-8 from
+# Debian 13, and valkey-9 from Debian 14. Each is unpacked under build/servers/, and started with its
+# own libraries. The tests are built first if they are not up to date. With either Valkey, the tests
+# of atomic slot migration run too, always on valkey-9.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-all_servers=(redis-7.0 slow valkey redis-8)
+all_servers=(redis-7.0 slow valkey valkey-9 redis-8)
 build=build/gcc
 # What a server is linked with, down to the C library.
 libraries=(libc6 libgcc-s1 libatomic1 libcap2 libgcrypt20 libgpg-error0 libjemalloc2 liblz4-1 liblzf1
@@ -57,6 +58,11 @@ END
       wrap "$folder" valkey-server
       program=$PWD/$folder/valkey-server
       ;;
+    valkey-9)
+      unpack_debian "$folder" forky valkey-server valkey-tools "${libraries[@]}" libssl3t64 zlib1g || return
+      wrap "$folder" valkey-server
+      program=$PWD/$folder/valkey-server
+      ;;
     redis-8)
       unpack_debian "$folder" trixie redis-server redis-tools "${libraries[@]}" libssl3t64 || return
       wrap "$folder" redis-server
@@ -85,6 +91,13 @@ run_server() {
     "${in_parts[@]}" -j "$waiting_jobs" --output-on-failure --no-tests=error || failed+=("$server")
 }
 
+run_atomic_migration() {
+  local program
+  heading "valkey-9: atomic slot migration"
+  prepare valkey-9 && REDIS_LOCK_TEST_SERVER=$program ctest --test-dir "$build" --build-config Valkey9 \
+    -R '^faults\.atomic_migration$' --output-on-failure --no-tests=error || failed+=("atomic slot migration")
+}
+
 if [[ ${1:-} == --build ]]; then
   build=$2
   shift 2
@@ -103,6 +116,9 @@ fi
 for server in "$@"; do
   run_server "$server"
 done
+if [[ $* == *valkey* ]]; then
+  run_atomic_migration
+fi
 
 heading "Servers tested"
 printf '%s\n' "${versions[@]}"

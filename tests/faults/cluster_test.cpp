@@ -2,6 +2,9 @@
 
 #include <array>
 #include <deque>
+#include <random>
+
+#include <redis_lock/detail/protocol/slot_map.hpp>
 
 #include "failover.hpp"
 #include "integration/async.hpp"
@@ -252,6 +255,90 @@ TEST_F(MovingSlot, CostsNoNewConnection) {
   };
   for (int round = 0; round < 3; ++round) move_twice();
   EXPECT_EQ(patient.stats().reconnects, 0U);
+}
+
+/// Many slots that move while threads lock and unlock names in all of them.
+class Reshard : public MovingSlot {
+ protected:
+  static constexpr int thread_count = 6, moving_slots = 60;
+
+  /// Runs `move_slots(first, last)`, which must move those slots from `source` to `target`.
+  void expect_no_failure_and_few_connections(const std::function<void(int, int)>& move_slots) {
+    std::vector<std::string> names;
+    const int first = first_of_moving_slots();
+    for (int i = 0; names.size() < 3 * moving_slots; ++i) {
+      auto one = name + '-' + std::to_string(i);
+      const int its_slot = redis_lock::detail::slot_of(one);
+      if (its_slot >= first && its_slot < first + moving_slots) names.push_back(std::move(one));
+    }
+    const auto connections = [](Index at) {
+      return fleet().member(at).redis().info("connected_clients");
+    };
+    const auto at_source_before = connections(source), at_target_before = connections(target);
+
+    const Client busy{fleet().uri("connect_timeout=20s&command_timeout=20s&retry_for=20s")};
+    std::atomic<bool> has_ended{false};
+    const auto work = [&](unsigned seed) {
+      auto order = names;
+      std::shuffle(order.begin(), order.end(), std::mt19937{seed});
+      // The last pass begins after the reshard, and so meets every slot at its new master.
+      for (bool is_last_pass = false; !is_last_pass;) {
+        is_last_pass = has_ended;
+        for (const auto& one : order) {
+          Lock lock{busy, one, reporting_errors()};
+          const std::lock_guard guard{lock};
+        }
+      }
+    };
+    std::vector<std::future<void>> workers;
+    for (unsigned i = 0; i < thread_count; ++i)
+      workers.push_back(std::async(std::launch::async, work, i));
+    EXPECT_TRUE(eventually([&] { return busy.stats().released > 0; }));
+    EXPECT_NO_THROW(move_slots(first, first + moving_slots - 1));
+    has_ended = true;
+    for (auto& worker : workers) EXPECT_NO_THROW(worker.get());
+
+    EXPECT_EQ(fleet().owner_of(key_of(names.front())), target);
+    EXPECT_LE(connections(source) - at_source_before, 3 * thread_count);
+    EXPECT_LE(connections(target) - at_target_before, 3 * thread_count);
+  }
+
+ private:
+  /// Returns the first of `moving_slots` consecutive slots of `source`. Earlier tests have moved
+  /// some slots.
+  [[nodiscard]] int first_of_moving_slots() {
+    auto& member = fleet().member(source);
+    for (const auto& range : member.redis().command("CLUSTER", "SLOTS").elements) {
+      const auto& fields = range.elements;
+      if (fields.at(2).elements.at(1).integer == member.port() &&
+          fields[1].integer - fields[0].integer >= moving_slots)
+        return static_cast<int>(fields[0].integer);
+    }
+    throw std::runtime_error("the source has too few consecutive slots");
+  }
+};
+
+TEST_F(Reshard, FailsNoCallAndPilesUpNoConnections) {
+  expect_no_failure_and_few_connections([this](int first, int last) {
+    for (int each = first; each <= last; ++each) fleet().migrate(each, target);
+  });
+}
+
+/// These tests need Valkey 9. `tests/matrix.sh valkey` fetches that server, and runs them.
+using AtomicMigration = Reshard;
+
+TEST_F(AtomicMigration, FailsNoCallAndPilesUpNoConnections) {
+  expect_no_failure_and_few_connections(
+      [this](int first, int last) { fleet().migrate_atomically(first, last, target); });
+}
+
+TEST_F(AtomicMigration, TakesHoldersWaitersAndReleasesAlong) {
+  Bystanders all{uri, name, [this]() -> Redis& { return fleet().redis(key); }};
+  fleet().migrate_atomically(slot(), slot(), target);
+  all.expect_contest_goes_on();
+  all.act();
+  all.expect_served(std::chrono::steady_clock::now());
+  all.expect_holder_releases();
 }
 
 // Half-migrated: a key that is still there is at the source, any other at the target.

@@ -166,6 +166,15 @@ class ClusterFleet final : public Members {
   };
 
   void migrate(int slot, Index to) { Migration{*this, slot, to}.finish(); }
+  /// Moves the slots from `first` to `last` by the atomic migration of Valkey 9, and waits until all
+  /// masters know the new owner. One master must have all these slots. Throws on other servers.
+  void migrate_atomically(int first, int last, Index to) {
+    require_ok(
+        member(owner_of(first))
+            .redis()
+            .command("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", first, last, "NODE", id_of(to)));
+    require_soon("the migration", [&] { return owner_of(last) == to ? "" : "it has not ended"; });
+  }
   /// Has only the source know that the slot is to move; or no server any more.
   void set_migrating(int slot, Index to) { set_slot(owner_of(slot), slot, "MIGRATING", to); }
   void set_stable(int slot) {
