@@ -50,7 +50,7 @@ namespace redis_lock {
 ///
 /// The application may destroy the Leader on either thread, or call std::exit() there. A thread
 /// cannot join itself, so it is detached instead. The campaign thread then keeps this object alive
-/// through `keep_alive_`, and the watcher uses only its own reference to `stop_request_`.
+/// through `self_after_close_`, and the watcher uses only its own reference to `stop_request_`.
 ///
 /// The object belongs to the process that created it. A forked child never uses or destroys it.
 class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private detail::Pinned {
@@ -92,7 +92,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   /// never finishes.
   void close() noexcept {
     if (campaign_thread_.get_id() == std::this_thread::get_id()) {
-      keep_alive_ = shared_from_this();
+      self_after_close_ = shared_from_this();
       request_stop();
       release_lock();
     } else {
@@ -214,9 +214,9 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
     while (!stop_request_->requested()) {
       auto elected_at = detail::never;
       try {
-        // If on_event destroys the Leader inside lock(), keep_alive_ is set, and the lock is
+        // If on_event destroys the Leader inside lock(), self_after_close_ is set, and the lock is
         // released.
-        if (lock_.lock(begin_round()) && !keep_alive_) run_term(elected_at);
+        if (lock_.lock(begin_round()) && !self_after_close_) run_term(elected_at);
       } catch (const Error& error) {
         notify_error(error);
       } catch (const std::exception& error) {
@@ -230,7 +230,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
       stop_request_->sleep_until(detail::after(now, pauses.next()));
     }
     current_campaign() = nullptr;
-    const auto last = std::move(keep_alive_);  // nothing of this object is used below
+    const auto last = std::move(self_after_close_);  // nothing of this object is used below
   }
 
   /// Blocks until this instance is eligible or is asked to stop, and then starts a new round.
@@ -287,7 +287,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
 
   /// Passes `error` to on_error, unless the campaign thread has destroyed the Leader.
   void notify_error(const Error& error) const noexcept {
-    if (!keep_alive_) detail::invoke_callback(on_error_, error);
+    if (!self_after_close_) detail::invoke_callback(on_error_, error);
   }
   /// Reports an exception that is not an Error to on_error, as errc::term_failed. `thrown` is the
   /// exception's text.
@@ -319,7 +319,7 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   bool must_release_lock_ = false;  // whether the campaign thread still has to release the lock
   // Keeps this object alive after the campaign thread has destroyed the Leader. Null while the
   // Leader exists.
-  std::shared_ptr<Campaign> keep_alive_;
+  std::shared_ptr<Campaign> self_after_close_;
   std::thread campaign_thread_;
   std::thread watcher_thread_;  // calls on_other; not started if that callback is empty
 };

@@ -244,7 +244,7 @@ class AsyncOperation : Pinned {
     state_ = State::exchanging;
     current_replies().clear();
     reply_wait_ = connection.begin_reply_wait(now, time, give_up_at_);
-    if (time >= timing::probe_interval) reply_wait_.nudge.at = after(now, time + nudge_delay);
+    if (time >= timing::probe_interval) reply_wait_.nudge_timer.at = after(now, time + nudge_delay);
     first_reply_number_ = connection.begin_exchange(commands, now);
     next_run_at_ = reply_wait_.due(now);
   }
@@ -270,7 +270,7 @@ class AsyncOperation : Pinned {
   /// that is due, or throws timed_out if the wait has expired.
   [[nodiscard]] bool poll_replies(Connection& connection, Time now) {
     if (connection.advance_exchange(first_reply_number_, current_replies())) return true;
-    if (!current_replies().empty()) reply_wait_.nudge.hurry(now);
+    if (!current_replies().empty()) reply_wait_.nudge_timer.hurry(now);
     connection.on_timer(reply_wait_, now);
     next_run_at_ = reply_wait_.due(now);
     return false;

@@ -62,7 +62,7 @@ struct ReplyWait {
   /// ends it.
   bool polls_before_read = false;
   /// The nudges that are sent until all replies have arrived.
-  Nudge nudge{};
+  Nudge nudge_timer{};
   Cancellation* cancellation = nullptr;
   const MonitoredWait* monitored_wait = nullptr;  // null if the wait is not monitored
   /// When to send the next keep-alive, so that no proxy or firewall drops the connection as idle.
@@ -71,12 +71,12 @@ struct ReplyWait {
 
   /// Returns the time at which on_timer() must be called if no reply has arrived: the time of the
   /// next nudge or of the timeout, whichever is earlier.
-  [[nodiscard]] Time due(Time now) const { return std::min(timeout_at(now), nudge.at); }
+  [[nodiscard]] Time due(Time now) const { return std::min(timeout_at(now), nudge_timer.at); }
   /// Sends any nudge or keep-alive that is due. Throws timed_out at the deadline, and if the
   /// WaitMonitor aborts the wait.
   void on_timer(redisContext& context, Time now) {
     if (now >= timeout_at(now)) throw reply_timeout_failure();
-    if (now >= nudge.at) nudge.send(context, now, deadline);
+    if (now >= nudge_timer.at) nudge_timer.send(context, now, deadline);
     if (now < keep_alive_at) return;
     Nudge::write_empty_line(context, deadline);
     keep_alive_at = now + keep_alive_interval;

@@ -187,7 +187,7 @@ class NodeChannel {
       });
     }
     if (requests_.empty()) return reconnect_deadline_ == Time::min() ? never : reconnect_deadline_;
-    return std::min({blpop_timers_.nudge.at, blpop_timers_.keep_alive_at,
+    return std::min({blpop_timers_.nudge_timer.at, blpop_timers_.keep_alive_at,
                      oldest_request_deadline(is_reply_overdue_)});
   } catch (const Failure& why) {
     fail_and_disconnect(why);
@@ -216,7 +216,7 @@ class NodeChannel {
       auto* const next = connection_->next_reply(first.first_reply_number);
       if (!next) return check_timeout(now);
       replies_[first.received_replies] = std::move(*next);
-      if (++first.received_replies > 1) blpop_timers_.nudge.hurry(now);  // a BLPOP has ended
+      if (++first.received_replies > 1) blpop_timers_.nudge_timer.hurry(now);  // a BLPOP has ended
       if (first.received_replies == first.expected_replies) complete_oldest_request(now);
     }
     // Resend any release of an earlier user of this connection that got NOSCRIPT.
@@ -375,7 +375,7 @@ class NodeChannel {
     pending.kind = RequestKind::wait;
     connection_->mark_waiting(true);
     wait += blocking_slack(whole_seconds);
-    blpop_timers_.nudge = {after(pending.request.sent_at, wait + milliseconds{1})};
+    blpop_timers_.nudge_timer = {after(pending.request.sent_at, wait + milliseconds{1})};
     blpop_timers_.keep_alive_at = pending.request.sent_at + keep_alive_interval;
   }
 
