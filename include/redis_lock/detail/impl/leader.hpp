@@ -314,11 +314,11 @@ class Leader::Campaign : public std::enable_shared_from_this<Campaign>, private 
   // notify may_begin_round_ after a change of is_eligible_ or stop_request_.
   std::mutex mutex_;
   std::condition_variable may_begin_round_;
-  std::stop_source
-      round_stop_source_;           // stops the current round: its wait for the lock and its term
+  /// Stops the current round: its wait for the lock, and its term.
+  std::stop_source round_stop_source_;
   bool must_release_lock_ = false;  // whether the campaign thread still has to release the lock
-  // Keeps this object alive after the campaign thread has destroyed the Leader. Null while the
-  // Leader exists.
+  /// Keeps this object alive after the campaign thread itself has destroyed the Leader. Null while
+  /// the Leader exists, and if another thread destroys it.
   std::shared_ptr<Campaign> self_after_close_;
   std::thread campaign_thread_;
   std::thread watcher_thread_;  // calls on_other; not started if that callback is empty

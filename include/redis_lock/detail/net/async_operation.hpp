@@ -128,8 +128,7 @@ class AsyncOperation : Pinned {
   /// timeouts every 100 ms, and then ends all expired waits, so a thousand waits cost one wake-up.
   static constexpr milliseconds nudge_delay{150};
 
-  /// Continues the operation according to its State, without blocking: starts an attempt, continues
-  /// to connect, reads replies, or ends a pause that is over. Throws Failure if the attempt fails.
+  /// Continues the operation without blocking. Throws Failure if the attempt fails.
   void dispatch_state(Time now) {
     switch (state_) {
       case State::backing_off:
@@ -162,11 +161,8 @@ class AsyncOperation : Pinned {
     continue_connecting(now);
   }
   /// Queues for the server's reserved connection, and returns whether the operation must keep
-  /// waiting for it. Returns false if the operation has obtained that connection. Also returns
-  /// false in three cases in which the operation should use another connection. The first is that
-  /// the server has no reserved connection. The second is that the reserved connection is still
-  /// busy at the time at which it should have been idle. The third is that the operation has queued
-  /// for half of the time that it had left.
+  /// waiting for it. The wait ends when the reserved connection is overdue, or after half of the
+  /// operation's remaining time, so that the other half is left for another connection.
   [[nodiscard]] bool queue_for_reserved(Time now) {
     if (std::exchange(state_, State::queued) != State::queued)
       queue_deadline_ = give_up_at_ == never ? never : now + (give_up_at_ - now) / 2;
@@ -176,7 +172,6 @@ class AsyncOperation : Pinned {
         pool_.take(limits_.slot, Choice::reserved);  // another thread may have returned it
     return !connection_ && now < next_run_at_;
   }
-  /// Continues to open the connection without blocking, and starts the driver once it is open.
   void continue_connecting(Time now) {
     connection_ = advance_pending_connection();
     if (connection_) start_driver(now);
@@ -222,8 +217,6 @@ class AsyncOperation : Pinned {
     perform_step(driver_.begin(*connection_), now);
   }
 
-  /// Carries out the `step` that the driver has returned: sends the driver's commands, begins a
-  /// pause, or finishes the operation. Does not block.
   void perform_step(const Step& step, Time now) {
     switch (step.action) {
       case Action::exchange:
@@ -352,7 +345,7 @@ class AsyncOperation : Pinned {
     state_ = State::backing_off;
   }
 
-  /// Unregisters the job's sockets from the loop, and returns the connection, which may be null.
+  /// Returns the connection, which may be null, after the loop has stopped polling its socket.
   [[nodiscard]] std::unique_ptr<Connection> take_connection() {
     loop_.forget_sockets_of(job_);
     return std::move(connection_);

@@ -1,6 +1,6 @@
 #pragma once
 
-// The owner of the open connections of one Client, with all rules for keeping and closing them.
+// The owner of the open connections of one Client, with its rules for keeping and closing them.
 
 #include <algorithm>
 #include <atomic>
@@ -26,8 +26,8 @@
 
 namespace redis_lock::detail {
 
-/// Owns the connections of one Client while no operation uses them, and decides when a connection
-/// is closed. A caller take()s a connection or opens one, calls report_failure() if its attempt
+/// Owns the connections of one Client while no operation uses them, and decides which of them stay
+/// open. A caller take()s a connection or opens one, calls report_failure() if its attempt
 /// fails, and finally calls give_back().
 ///
 /// The reserved connection. Each wait occupies a connection, so waits can use up the descriptors of
@@ -35,7 +35,7 @@ namespace redis_lock::detail {
 /// and released. So while the Client holds or waits for any lock, one connection to each server
 /// serves only renewals, probes, queued releases, and holders that find no other idle connection.
 ///
-/// A connection is closed in these cases:
+/// The pool closes a connection in these cases:
 ///
 ///   - An attempt on it has failed, and a retry may help: see report_failure(). The reserved
 ///     connection may be impossible to replace, and so is spared if the failure does not concern
@@ -60,6 +60,14 @@ namespace redis_lock::detail {
 ///      So if the reserved connection is closed, the long waits on its server start again.
 ///   3. The pool does not grow while it has idle connections that callers pass over, for whatever
 ///      reason. Each new connection replaces one of them: see make_room_for_new_connection().
+///
+/// Four other parts also end connections, which the pool then finds unusable:
+///
+///   - After a Sentinel failover, Topology shuts down the connections to the old master.
+///   - During exit(), ExitState shuts down the connections that are blocked in BLPOP.
+///   - ReleaseOutbox half-closes the connection of an abandoned attempt.
+///   - The Node of a quorum discards connections that have failed, or whose replies are overdue.
+///     Its NodeChannel half-closes the connection of a waiter that leaves the queue.
 ///
 /// Closing loses no release: those that are unconfirmed go to Hooks::resend.
 ///
@@ -147,8 +155,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     // The server never accepted this connection, so no wait has depended on it.
     if (is_connection_limit(failure)) reservations_.forget(failed);
     const bool is_blameless = is_timeout ? is_early : failed.usable() && !is_from_replica(failure);
-    // Retiring makes give_back() close the connection. An unreserved connection that is unusable is
-    // closed anyway, and must stay in sync so that a release can follow its attempt.
+    // The mark makes give_back() close the connection. An unreserved connection that is already
+    // unusable is closed anyway, and must stay in sync so that a release can follow its attempt.
     if (failed.is_reserved() ? !is_blameless : failed.usable()) failed.mark_unusable();
   }
   /// Returns whether `failed` is the reserved connection, and `failure` may mean that it leads to a

@@ -38,8 +38,7 @@ namespace redis_lock::detail {
 class Outages : Pinned {
  public:
   /// Records that a release on `server` has given up with `failure`. `is_lost` is true if its lock
-  /// was lost by then. Later releases on that server then fail immediately: see throw_if_down(). An
-  /// existing record is kept, unless it was for a lost lock and this one is not.
+  /// was lost by then. Later releases on that server then fail immediately: see throw_if_down().
   void begin(const Address& server, const Failure& failure, bool is_lost) noexcept try {
     const std::lock_guard guard{mutex_};
     if (const auto outage = find(server); outage == outages_.end()) {
@@ -51,8 +50,7 @@ class Outages : Pinned {
   } catch (const std::exception&) {  // out of memory: the next release waits, too
   }
 
-  /// Removes the outage of `server`, if it has one. Call it when an operation on that server has
-  /// succeeded.
+  /// Call it when an operation on `server` has succeeded.
   void end(const Address& server) noexcept {
     if (!has_any()) return;
     const std::lock_guard guard{mutex_};
@@ -60,7 +58,7 @@ class Outages : Pinned {
     has_any_ = !outages_.empty();
   }
 
-  /// Returns whether any server has an outage. Takes no mutex.
+  /// Takes no mutex, because every operation asks.
   [[nodiscard]] bool has_any() const noexcept { return has_any_.load(std::memory_order_relaxed); }
 
   /// Throws the Failure that begin() has recorded for `server`, if there is one. `is_lost` is true
@@ -81,7 +79,7 @@ class Outages : Pinned {
   };
   using List = std::vector<Outage>;
 
-  /// Returns the outage of `server`, or outages_.end() if it has none. Needs mutex_.
+  /// Needs mutex_.
   [[nodiscard]] List::iterator find(const Address& server) noexcept {
     return std::find_if(outages_.begin(), outages_.end(),
                         [&](const auto& outage) { return outage.server == server; });

@@ -356,7 +356,7 @@ class PendingConnection : Pinned {
     const auto end =
         replies_.begin() + static_cast<std::ptrdiff_t>(std::exchange(unchecked_setup_replies_, 0));
     for (auto reply = replies_.begin(); reply != end; ++reply)
-      expect_reply(*reply, reply->is_ok(), "the greeting");
+      expect_reply(*reply, reply->is_ok(), "the connection setup");
     replies_.erase(replies_.begin(), end);
   }
   /// Checks the reply to PING if one was sent, and removes it from replies_. Throws Failure unless
@@ -404,8 +404,8 @@ class PendingConnection : Pinned {
   Replies replies_;
 
   // The state of the current caller.
-  bool is_from_earlier_caller_ =
-      false;  // true if taken over from a caller that reached its deadline
+  /// True if the connection was taken over from a caller that reached its deadline.
+  bool is_from_earlier_caller_ = false;
   Time deadline_ = never;
   std::function<void()> wake_;
   /// The latest task with which wake_ was registered, so that it is not registered twice.

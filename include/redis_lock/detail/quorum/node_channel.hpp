@@ -360,7 +360,7 @@ class NodeChannel {
     if (replies_.size() < pending.expected_replies) replies_.resize(pending.expected_replies);
   }
   /// Appends the probe and the BLPOP that precede the SET of a Kind::blpop_then_set request, and
-  /// starts the timers in blpop_timers_. Raises `asked.request.blpop_timeout` to the longest time
+  /// starts the timers in blpop_timers_. Raises `pending.request.blpop_timeout` to the longest time
   /// that the server may block.
   void add_blpop(PendingRequest& pending) {
     const auto& keys = *pending.lease->keys;
