@@ -15,19 +15,28 @@ else()
   set(optional EXCLUDE_FROM_ALL)
 endif()
 
-function(redis_lock_benchmark name)
+# The library's definitions, compiled once for all timed programs. redis_lock::compiled would not do, because it is
+# built with the flags of the tests. -O2 follows the flags of the build type, and so overrides them.
+file(CONFIGURE OUTPUT library.cpp CONTENT "#include <redis_lock/src.hpp>\n")
+add_library(redis_lock_optimised STATIC EXCLUDE_FROM_ALL ${CMAKE_CURRENT_BINARY_DIR}/library.cpp)
+set_target_properties(redis_lock_optimised PROPERTIES CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
+target_compile_options(redis_lock_optimised PRIVATE -O2)
+target_compile_definitions(redis_lock_optimised PUBLIC REDIS_LOCK_SEPARATE_COMPILATION)
+target_link_libraries(redis_lock_optimised PUBLIC redis_lock::redis_lock)
+
+# redis_lock_benchmark(<name> <library> [EXCLUDE_FROM_ALL]): adds the program <name>.cpp, which links that form of
+# the library.
+function(redis_lock_benchmark name library)
   add_executable(redis_lock_${name} ${ARGN} ${name}.cpp)
   set_target_properties(redis_lock_${name} PROPERTIES
     OUTPUT_NAME ${name} CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
-  # This option follows the flags of the build type, and so overrides them. A benchmark uses the library
-  # header-only, because redis_lock::compiled is built with the flags of the tests.
   target_compile_options(redis_lock_${name} PRIVATE -O2)
-  target_link_libraries(redis_lock_${name} PRIVATE
-    redis_lock::redis_lock redis_lock_warnings redis_lock_test_support)
+  target_link_libraries(redis_lock_${name} PRIVATE ${library} redis_lock_warnings redis_lock_test_support)
 endfunction()
 
-redis_lock_benchmark(cycle ${optional})
-redis_lock_benchmark(instructions ${optional})
+# The ceiling of instructions applies to the header-only form.
+redis_lock_benchmark(cycle redis_lock::redis_lock ${optional})
+redis_lock_benchmark(instructions redis_lock::redis_lock ${optional})
 add_dependencies(redis_lock_instructions redis_lock_cycle)
 target_compile_definitions(redis_lock_instructions PRIVATE REDIS_LOCK_CYCLE="$<TARGET_FILE:redis_lock_cycle>")
 if(count_instructions)
@@ -38,17 +47,16 @@ elseif(NOT REDIS_LOCK_VALGRIND)
   redis_lock_left_out("the count of instructions" "valgrind")
 endif()
 
-set(programs
-  comparison handoff waiting fairness sharing commands idle shared renewal failover quorum deadlines transfers)
+set(programs comparison handoff waiting fairness commands shared renewal failover quorum deadlines transfers)
 foreach(program IN LISTS programs)
-  redis_lock_benchmark(${program} EXCLUDE_FROM_ALL)
+  redis_lock_benchmark(${program} redis_lock_optimised EXCLUDE_FROM_ALL)
 endforeach()
 list(TRANSFORM programs PREPEND redis_lock_ OUTPUT_VARIABLE program_targets)
-add_custom_target(redis_lock_benchmarks DEPENDS ${program_targets} redis_lock_cycle redis_lock_instructions)
+add_custom_target(redis_lock_benchmarks DEPENDS ${program_targets})
 
 find_package(benchmark QUIET)
 if(benchmark_FOUND)
-  redis_lock_benchmark(operations EXCLUDE_FROM_ALL)
+  redis_lock_benchmark(operations redis_lock_optimised EXCLUDE_FROM_ALL)
   target_link_libraries(redis_lock_operations PRIVATE benchmark::benchmark)
   add_dependencies(redis_lock_benchmarks redis_lock_operations)
 endif()

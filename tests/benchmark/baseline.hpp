@@ -6,7 +6,6 @@
 #include <stdexcept>
 #include <string>
 #include <thread>
-#include <utility>
 
 #include <hiredis/hiredis.h>
 
@@ -18,8 +17,8 @@
 #include "support/redis.hpp"
 #include "support/resp.hpp"
 
-/// The baselines: minimal programs that send the library's commands with raw hiredis. They format
-/// each command once, have no timeouts, do not renew leases, and throw at the first error.
+/// The baselines: minimal locks that use raw hiredis. They format each command once, have no
+/// timeouts, do not renew leases, and throw at the first error.
 namespace redis_lock_benchmark {
 
 using RawReply = std::unique_ptr<redisReply, decltype(&freeReplyObject)>;
@@ -30,7 +29,7 @@ class RawConnection {
   explicit RawConnection(const redis_lock::Endpoint& endpoint)
       : context_(redis_lock_test::connect_hiredis(endpoint)) {}
 
-  /// Goes out in one write with the next receive().
+  /// Queues a command. The next receive() sends all queued commands in one write.
   void append(const std::string& formatted) {
     redisAppendFormattedCommand(context_.get(), formatted.data(), formatted.size());
   }
@@ -40,7 +39,7 @@ class RawConnection {
       throw std::runtime_error(context_->errstr);
     return {static_cast<redisReply*>(reply), freeReplyObject};
   }
-  /// Goes out now.
+  /// Sends a command, and does not wait for its reply.
   void send(const std::string& formatted) {
     append(formatted);
     flush();
@@ -61,7 +60,8 @@ class RawConnection {
   redis_lock_test::Context context_;
 };
 
-/// The protocol's keys, id and lease, as long as those of the library.
+/// The keys and the id of a raw lock, and the commands that use them. The id is unique in the
+/// process, and is as long as the library's ids.
 struct RawTerms {
   explicit RawTerms(const std::string& name)
       : lock_key("lock:" + name), signal_key("lock-signal:" + name) {
@@ -72,25 +72,17 @@ struct RawTerms {
   [[nodiscard]] std::string set() const {
     return redis_lock_test::encode({"SET", lock_key, id, "NX", "PX", "30000"});
   }
-  [[nodiscard]] std::string ttl() const { return redis_lock_test::encode({"PTTL", lock_key}); }
   [[nodiscard]] std::string release() const {
     return redis_lock_test::encode({"EVALSHA",
                                     std::string(redis_lock::detail::release_script.digest), "2",
                                     lock_key, signal_key, id, "1000"});
   }
-  [[nodiscard]] std::string extend() const {
-    return redis_lock_test::encode({"EVALSHA",
-                                    std::string(redis_lock::detail::extend_script.digest), "1",
-                                    lock_key, id, "30000"});
-  }
   [[nodiscard]] std::string wait() const {
     return redis_lock_test::encode({"BLPOP", signal_key, "3.000"});
   }
-  static void load_scripts(RawConnection& connection) {
-    for (const auto& script :
-         {redis_lock::detail::release_script, redis_lock::detail::extend_script}) {
-      connection.call(redis_lock_test::encode({"SCRIPT", "LOAD", std::string(script.text)}));
-    }
+  static void load_release_script(RawConnection& connection) {
+    connection.call(redis_lock_test::encode(
+        {"SCRIPT", "LOAD", std::string(redis_lock::detail::release_script.text)}));
   }
 
   std::string lock_key, signal_key, id;
@@ -98,40 +90,40 @@ struct RawTerms {
 
 [[nodiscard]] inline bool is_ok(const RawReply& reply) { return reply->type == REDIS_REPLY_STATUS; }
 
-/// SET NX PX, EVALSHA: an uncontended lock and unlock, in two round trips. `with_ttl` adds the PTTL behind
-/// the SET, and makes it the very commands of the library.
-class RawLock {
+/// The floor for a lock that does not poll. lock() sends SET NX PX. While that fails, it blocks in
+/// BLPOP, with the next SET pipelined after the BLPOP. unlock() calls the library's release script,
+/// which deletes the key and pushes the signal that wakes one waiter.
+class RawSignallingLock {
  public:
-  RawLock(const redis_lock::Endpoint& endpoint, const RawTerms& terms, bool with_ttl = false)
-      : connection_(endpoint),
-        set_(terms.set() + (with_ttl ? terms.ttl() : "")),
-        release_(terms.release()),
-        extend_(terms.extend()),
-        with_ttl_(with_ttl) {
-    RawTerms::load_scripts(connection_);
+  RawSignallingLock(const redis_lock::Endpoint& endpoint, const std::string& name)
+      : connection_(endpoint) {
+    const RawTerms terms{name};
+    set_ = terms.set();
+    wait_ = terms.wait();
+    release_ = terms.release();
+    RawTerms::load_release_script(connection_);
   }
 
   void lock() {
-    if (!try_lock()) throw std::runtime_error("the baseline's lock is held");
-  }
-  bool try_lock() {
-    const bool locked = is_ok(connection_.call(set_));
-    if (with_ttl_) connection_.receive();
-    return locked;
+    connection_.append(set_);
+    while (!is_ok(connection_.receive())) {
+      connection_.append(wait_);
+      connection_.append(set_);
+      connection_.receive();  // the reply to BLPOP
+    }
   }
   void unlock() {
     if (connection_.call(release_)->integer != 0)
       throw std::runtime_error("the baseline's lock was lost");
   }
-  void extend() { connection_.call(extend_); }
 
  private:
   RawConnection connection_;
-  std::string set_, release_, extend_;
-  bool with_ttl_;
+  std::string set_, wait_, release_;
 };
 
-/// EVALSHA, EVALSHA: a reading or a permit, uncontended, by the scripts and the very arguments of the library.
+/// A read lock or a permit that is always free. It calls the library's scripts, with the same
+/// arguments as the library.
 class RawScripts {
  public:
   using Keys = redis_lock::detail::Keys;
@@ -168,66 +160,16 @@ class RawScripts {
   std::string acquire_, release_;
 };
 
-/// As RawLock, and reads the answer to a release with that to the next SET.
-class RawDeferredLock {
- public:
-  RawDeferredLock(const redis_lock::Endpoint& endpoint, const RawTerms& terms)
-      : connection_(endpoint), set_(terms.set()), release_(terms.release()) {
-    RawTerms::load_scripts(connection_);
-  }
-
-  void lock() {
-    connection_.send(set_);
-    if (std::exchange(owes_reply_, false)) connection_.receive();
-    if (!is_ok(connection_.receive())) throw std::runtime_error("the baseline's lock is held");
-  }
-  void unlock() {
-    connection_.send(release_);
-    owes_reply_ = true;
-  }
-
- private:
-  RawConnection connection_;
-  std::string set_, release_;
-  bool owes_reply_ = false;
-};
-
-/// As RawLock, and waits as the library does: BLPOP, SET, PTTL in one write.
-class RawWaitingLock {
- public:
-  RawWaitingLock(const redis_lock::Endpoint& endpoint, const RawTerms& terms)
-      : connection_(endpoint),
-        first_(terms.set() + terms.ttl()),
-        wait_(terms.wait() + first_),
-        release_(terms.release()) {
-    RawTerms::load_scripts(connection_);
-  }
-
-  void lock() {
-    connection_.append(first_);
-    bool locked = is_ok(connection_.receive());
-    connection_.receive();
-    while (!locked) {
-      connection_.append(wait_);
-      connection_.receive();
-      locked = is_ok(connection_.receive());
-      connection_.receive();
-    }
-  }
-  void unlock() { connection_.call(release_); }
-
- private:
-  RawConnection connection_;
-  std::string first_, wait_, release_;
-};
-
 /// The lock that is commonly written by hand. lock() repeats SET NX PX, and sleeps for `interval`
-/// after each failure. unlock() calls a script that deletes the key if it has the holder's id.
+/// after each failure. unlock() calls a script that deletes the key if it has the holder's id. That
+/// script wakes no waiter.
 class RawPollingLock {
  public:
-  RawPollingLock(const redis_lock::Endpoint& endpoint, const RawTerms& terms,
+  RawPollingLock(const redis_lock::Endpoint& endpoint, const std::string& name,
                  std::chrono::milliseconds interval)
-      : connection_(endpoint), set_(terms.set()), interval_(interval) {
+      : connection_(endpoint), interval_(interval) {
+    const RawTerms terms{name};
+    set_ = terms.set();
     const auto digest = connection_.call(redis_lock_test::encode(
         {"SCRIPT", "LOAD",
          "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0"}));
@@ -248,7 +190,8 @@ class RawPollingLock {
   std::chrono::milliseconds interval_;
 };
 
-/// LPUSH to BLPOP: two of them pass a token to and fro, with the interface of a lock.
+/// A bare wake-up with the interface of a lock. lock() blocks in BLPOP on `own_key`, and unlock()
+/// sends LPUSH to `other_key`. So two objects with swapped keys pass a token back and forth.
 class RawWakeUp {
  public:
   RawWakeUp(const redis_lock::Endpoint& endpoint, const std::string& own_key,

@@ -16,7 +16,7 @@
 
 namespace redis_lock_benchmark {
 
-/// How often the server ran each command, in the mean. Those inside scripts count too.
+/// The mean number of times that the server ran each command, including the commands in scripts.
 using Calls = std::map<std::string, double>;
 
 [[nodiscard]] inline Calls calls_between(const std::map<std::string, long long>& before,
@@ -30,8 +30,9 @@ using Calls = std::map<std::string, double>;
   return each;
 }
 
-/// What the server ran for each acquisition, while `waiters` threads waited, and so many others held what `make(i)`
-/// gives thread i; by turns. `all` keeps everyone out at the beginning.
+/// Returns the server's commands per acquisition, while `holders` threads hold a lock and `waiters`
+/// threads wait for it. Thread i locks the object that `make(i)` returns, and holds it for
+/// `section`. At the start, `all` is locked until every thread waits.
 template <class All, class Make>
 Calls contended_calls(const redis_lock_test::RedisServer& server, All& all, int holders,
                       int waiters, int acquisitions, Make make,
@@ -74,7 +75,8 @@ Calls contended_calls(const redis_lock_test::RedisServer& server, All& all, int 
   return calls_between(before, after, acquisitions);
 }
 
-/// Of a Lock. Sections take some time, as otherwise a busy machine runs one thread after the other, without any waiting.
+/// Returns the commands per contended acquisition of a Lock. The threads hold the lock for a while,
+/// because a busy machine would otherwise run one thread after the other, and none would wait.
 inline Calls commands_per_acquisition(const redis_lock_test::RedisServer& server, int waiters,
                                       int acquisitions) {
   const redis_lock::Client client{server.endpoint()};
@@ -83,7 +85,8 @@ inline Calls commands_per_acquisition(const redis_lock_test::RedisServer& server
   return contended_calls(server, all, 1, waiters, acquisitions, make, 200us);
 }
 
-/// Of a SharedLock; so many of a hundred acquisitions are readings.
+/// Returns the commands per contended acquisition of a SharedLock. `percent_readers` percent of the
+/// acquisitions are read locks.
 inline Calls commands_per_shared_acquisition(const redis_lock_test::RedisServer& server,
                                              int percent_readers, int waiters, int acquisitions) {
   const redis_lock::Client client{server.endpoint()};
@@ -93,7 +96,8 @@ inline Calls commands_per_shared_acquisition(const redis_lock_test::RedisServer&
   });
 }
 
-/// Of a Semaphore. Sections take some time, as otherwise holders that are on their way leave permits free.
+/// Returns the commands per contended acquisition of a permit. The threads hold their permits for a
+/// while, because some permits would otherwise always be free, and few threads would wait.
 inline Calls commands_per_permit(const redis_lock_test::RedisServer& server, int permits,
                                  int waiters, int acquisitions) {
   const redis_lock::Client client{server.endpoint()};

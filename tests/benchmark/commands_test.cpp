@@ -36,8 +36,8 @@ TEST(CommandsPerCycle, OfReadersWritersAndPermitsAreTwoScripts) {
 ///
 /// After a long wait, a waiter gets a claim and must extend it. How many waits are long depends on
 /// the speed of the machine, so these extensions are counted separately. Extending a key takes four
-/// commands, including a PEXPIRE that belongs to no signal. Extending a member of a set takes seven,
-/// including a ZSCORE.
+/// commands, including a PEXPIRE that belongs to no signal. Extending a member of a set takes
+/// seven, including a ZSCORE.
 template <class Count>
 void expect_constant(double least_waits, double most, Count count) {
   for (const int waiters : {2, 8, 64, 256}) {
@@ -51,7 +51,8 @@ void expect_constant(double least_waits, double most, Count count) {
   }
 }
 
-/// First attempt: SET, PTTL. Wait: BLPOP, SET, PTTL. Release: EVALSHA, and GET, DEL, LPUSH, PEXPIRE, DEL in it.
+/// The first attempt sends SET and PTTL. A wait sends BLPOP, SET and PTTL. The release sends
+/// EVALSHA, whose script runs GET, DEL, LPUSH, PEXPIRE and DEL.
 TEST(CommandsPerAcquisition, DoNotGrowWithTheWaiters) {
   const RedisServer server;
   expect_constant(0.5, 13,

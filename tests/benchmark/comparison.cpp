@@ -1,9 +1,10 @@
-/// Compares this library with other ways to lock, by turns and in absolute units:
+/// Compares this library with other ways to lock, by turns:
 ///
-/// - the time of one lock() and unlock() without contention;
+/// - the time of one lock() and unlock() without contention, also relative to the floor;
 /// - with eight contenders: turns per second, the longest wait, and server commands per turn.
 ///
-/// The others are a plain SET NX PX that polls, and RedMutex if CMake has found redis-plus-plus.
+/// The floor is a raw lock whose release pushes a signal. The other locks are a raw lock that
+/// polls, and RedMutex if CMake has found redis-plus-plus.
 
 #include <sys/prctl.h>
 
@@ -29,18 +30,7 @@ using redis_lock::Endpoint;
 // docs/performance.md states these values.
 constexpr std::size_t contenders = 8;
 constexpr auto work = 2ms;
-constexpr auto run_time = 3s;
-
-/// A lock of any type.
-struct AnyLock {
-  std::function<void()> lock, unlock;
-};
-
-template <class Locking, class... Arguments>
-AnyLock make_any(const Arguments&... arguments) {
-  const auto lock = std::make_shared<Locking>(arguments...);
-  return {[lock] { lock->lock(); }, [lock] { lock->unlock(); }};
-}
+constexpr auto run_time = 2s;
 
 /// One way to lock. Each lock that `make` returns has connections of its own, as if it were in a
 /// process of its own.
@@ -49,13 +39,21 @@ struct Candidate {
   std::function<AnyLock()> make;
 };
 
-Candidate library(const std::string& name, const Endpoint& endpoint) {
-  return {name, [=] { return make_any<redis_lock::Lock>(redis_lock::Client{endpoint}, name); }};
+Candidate signalling(const Endpoint& endpoint) {
+  return {"floor", [=] { return make_any<RawSignallingLock>(endpoint, "floor"); }};
+}
+
+Candidate library(const Endpoint& endpoint, bool deferred_unlock = false) {
+  const std::string name = deferred_unlock ? "deferred_unlock" : "redis_lock";
+  redis_lock::Options options;
+  options.deferred_unlock = deferred_unlock;
+  return {name,
+          [=] { return make_any<redis_lock::Lock>(redis_lock::Client{endpoint}, name, options); }};
 }
 
 Candidate polling(const Endpoint& endpoint, std::chrono::milliseconds interval) {
   const auto name = "polling " + std::to_string(interval.count()) + " ms";
-  return {name, [=] { return make_any<RawPollingLock>(endpoint, RawTerms{name}, interval); }};
+  return {name, [=] { return make_any<RawPollingLock>(endpoint, name, interval); }};
 }
 
 #ifdef REDIS_LOCK_WITH_REDMUTEX
@@ -91,43 +89,29 @@ Candidate red_mutex_without_sleep(const Endpoint& endpoint) {
 }
 #endif
 
-/// Returns for each lock the mean time of a lock() and unlock() in microseconds. A median would jump
-/// between the whole milliseconds that RedMutex sleeps.
-///
-/// The locks take short turns, because a round trip takes three times as long while the system runs
-/// the server on another core than the client, and that can change at any moment.
-Samples times_of_cycles(std::vector<AnyLock>& locks) {
-  constexpr int rounds = 20, cycles = 10;
-  Samples times(locks.size());
-  for (int round = 0; round < rounds; ++round) {
-    for (std::size_t i = 0; i < locks.size(); ++i) {
-      cycle(locks[i], 2);  // the previous lock may have slept, and left the cores idle
-      const auto start = Clock::now();
-      cycle(locks[i], cycles);
-      times[i] += microseconds(Clock::now() - start) / (rounds * cycles);
-    }
-  }
-  return times;
-}
-
+/// Measures one repetition without contention. Each repetition has a new server and new locks, so
+/// that the quartiles include the differences between one start and the next.
 void measure_alone(Transport transport) {
   const RedisServer server{transport};
+  pin_to_separate_cores(server);
   const auto endpoint = server.endpoint();
   const std::vector<Candidate> candidates{
-      {"raw", [&] { return make_any<RawLock>(endpoint, RawTerms{"raw"}); }},
-      library("redis_lock", endpoint),
+      signalling(endpoint),
+      polling(endpoint, 1ms),
+      library(endpoint),
+      library(endpoint, /*deferred_unlock=*/true),
 #ifdef REDIS_LOCK_WITH_REDMUTEX
       red_mutex_without_sleep(endpoint),
-      red_mutex(endpoint),
 #endif
   };
   std::vector<AnyLock> locks;
   for (const auto& candidate : candidates) locks.push_back(candidate.make());
-  for (int repetition = 0; repetition < repetitions(15); ++repetition) {
-    const auto times = times_of_cycles(locks);
-    for (std::size_t i = 0; i < locks.size(); ++i) {
-      report("cycle_us", candidates[i].name + ", " + name_of(transport), {times[i]});
-    }
+  const auto times = cycle_times(locks);
+  const double floor_time = times.front();
+  for (std::size_t i = 0; i < locks.size(); ++i) {
+    const auto where = candidates[i].name + ", " + name_of(transport);
+    report("cycle_us", where, times[i]);
+    report("cycle_over_floor", where, times[i] / floor_time);
   }
 }
 
@@ -174,22 +158,22 @@ void run_contenders(const RedisServer& server, const Candidate& candidate,
   for (const auto& [command, calls] : redis.calls()) commands += static_cast<double>(calls);
 
   const auto where = candidate.name + ", pause " + std::to_string(pause.count()) + " ms";
-  report("turns_per_second", where, {turns / seconds});
-  report("longest_wait_ms", where, {quantile(waits, 1) / 1000});
-  report("commands_per_turn", where, {commands / turns});
+  report("turns_per_second", where, turns / seconds);
+  report("longest_wait_ms", where, quantile(waits, 1) / 1000);
+  report("commands_per_turn", where, commands / turns);
 }
 
 void measure_contention() {
   const RedisServer server{Transport::unix_socket};
+  pin_to_separate_cores(server);
   const std::vector<Candidate> candidates{
-      library("redis_lock", server.endpoint()),
-      polling(server.endpoint(), 1ms),
-      polling(server.endpoint(), 10ms),
+      library(server.endpoint()),      signalling(server.endpoint()),
+      polling(server.endpoint(), 1ms), polling(server.endpoint(), 10ms),
 #ifdef REDIS_LOCK_WITH_REDMUTEX
       red_mutex(server.endpoint()),
 #endif
   };
-  for (int repetition = 0; repetition < repetitions(5); ++repetition) {
+  for (int repetition = 0; repetition < repetitions(3); ++repetition) {
     for (const auto pause : {0ms, 2ms}) {
       for (const auto& candidate : candidates) run_contenders(server, candidate, pause);
     }
@@ -201,9 +185,13 @@ void measure_contention() {
 int main() {
   ::prctl(PR_SET_TIMERSLACK, 1000);
 #ifdef REDIS_LOCK_WITH_REDMUTEX
-  report("version", "redis-plus-plus",
-         {sw::redis::VERSION_MAJOR, sw::redis::VERSION_MINOR, sw::redis::VERSION_PATCH});
+  for (const int number :
+       {sw::redis::VERSION_MAJOR, sw::redis::VERSION_MINOR, sw::redis::VERSION_PATCH}) {
+    report("version", "redis-plus-plus", number);
+  }
 #endif
-  for (const auto transport : transports) measure_alone(transport);
+  for (int repetition = 0; repetition < repetitions(21); ++repetition) {
+    for (const auto transport : transports) measure_alone(transport);
+  }
   measure_contention();
 }

@@ -4,7 +4,6 @@
 
 #include <sched.h>
 
-#include "baseline.hpp"
 #include "measure.hpp"
 #include "support/child.hpp"
 #include "support/shared_memory.hpp"
@@ -13,21 +12,20 @@ namespace redis_lock_benchmark {
 
 enum class Workers { threads, processes };
 
-/// What the workers do, each by itself: acquire, stay in the critical section, release.
+/// The parameters of a run in which several workers repeatedly acquire, hold and release a lock.
 struct Contention {
   Workers kind = Workers::threads;
   int workers = 2;
-  int acquisitions = 100;               // by each worker, after those that warm up
-  std::chrono::microseconds section{};  // asleep, as a section is that waits for something else
-  int warm_up = 10;                     // acquisitions of each worker, whose times do not count
+  int acquisitions = 100;               // per worker, after the warm-up
+  std::chrono::microseconds section{};  // how long a worker sleeps while it holds the lock
+  int warm_up = 10;                     // acquisitions per worker whose times are not counted
 };
 
+/// The times of such a run, in microseconds.
 struct ContentionTimes {
-  Samples waits;               // lock() called to lock() returned, microseconds
-  Samples hand_offs;           // unlock() called by one worker to lock() returned in another
-  Samples sections;            // lock() returned to unlock() called
-  double first_to_finish = 0;  // in parts of the time that the last one took
-  double rate = 0;             // acquisitions each second, of all workers
+  Samples waits;      // from the call of lock() until it returns
+  Samples hand_offs;  // from the call of unlock() until lock() returns in another worker
+  Samples sections;   // from the return of lock() until the call of unlock()
 };
 
 namespace detail {
@@ -35,21 +33,21 @@ namespace detail {
 /// One acquisition as its worker saw it.
 struct Turn {
   Clock::time_point called, locked, unlocked;
-  int previous;                         // the worker who held it before
-  Clock::time_point previous_unlocked;  // and when that one called unlock()
+  int previous;                         // the previous holder, or -1 if there was none
+  Clock::time_point previous_unlocked;  // when the previous holder called unlock()
 };
 
 struct Baton {
   std::atomic<int> ready{0};
-  // Written by the holder before it unlocks, read by the next after it has locked.
+  // The holder writes these before it unlocks, and the next holder reads them after it has locked.
   std::atomic<int> holder{-1};
   std::atomic<Clock::time_point> unlocked{Clock::time_point{}};
 };
 
 }  // namespace detail
 
-/// Runs the workers and tells their times. `make(i)` gives worker i what it locks, and is called in
-/// the worker.
+/// Runs the workers, and returns their times. Worker i calls `make(i)`, which returns a pointer to
+/// that worker's lock.
 template <class Make>
 ContentionTimes contend(const Contention& contention, Make make) {
   const auto turns = static_cast<std::size_t>(contention.acquisitions + contention.warm_up);
@@ -90,7 +88,6 @@ ContentionTimes contend(const Contention& contention, Make make) {
   }
 
   ContentionTimes times;
-  auto start = Clock::time_point::max(), first = start, last = Clock::time_point::min();
   for (std::size_t worker = 0; worker < workers; ++worker) {
     for (auto i = static_cast<std::size_t>(contention.warm_up); i < turns; ++i) {
       const auto& turn = log[worker * turns + i];
@@ -100,43 +97,16 @@ ContentionTimes contend(const Contention& contention, Make make) {
         times.hand_offs.push_back(microseconds(turn.locked - turn.previous_unlocked));
       }
     }
-    start = std::min(start, log[worker * turns].called);
-    first = std::min(first, log[worker * turns + turns - 1].unlocked);
-    last = std::max(last, log[worker * turns + turns - 1].unlocked);
   }
   // On a busy machine, one worker may have ended before the other began.
   if (workers > 1 && times.hand_offs.empty()) return contend(contention, make);
-  times.rate = static_cast<double>(turns * workers) / microseconds(last - start) * 1e6;
-  times.first_to_finish = microseconds(first - start) / microseconds(last - start);
   return times;
 }
 
-/// The same, with a `Locking` for each worker that is made from these arguments.
+/// Runs workers that each construct a `Locking` from `arguments`, and returns their times.
 template <class Locking, class... Arguments>
 ContentionTimes contend_for(const Contention& contention, const Arguments&... arguments) {
   return contend(contention, [&](int) { return std::make_unique<Locking>(arguments...); });
-}
-
-/// The same, with raw hiredis and the library's commands.
-inline ContentionTimes contend_raw(const Contention& contention,
-                                   const redis_lock::Endpoint& endpoint, const std::string& name) {
-  return contend(contention, [&, base = RawTerms{name}](int self) {
-    auto terms = base;
-    terms.id.replace(0, 1, std::to_string(self));
-    return std::make_unique<RawWaitingLock>(endpoint, terms);
-  });
-}
-
-/// Median time from a LPUSH to the end of the BLPOP that it wakes. Two workers pass a token to and fro; whoever holds it
-/// first need not wait for it.
-inline double wake_up(const Contention& contention, const redis_lock::Endpoint& endpoint) {
-  redis_lock_test::Redis{endpoint}.command("LPUSH", "token-0", "1");
-  const auto times = contend(contention, [&](int self) {
-    return std::make_unique<RawWakeUp>(endpoint, "token-" + std::to_string(self),
-                                       "token-" + std::to_string(1 - self));
-  });
-  redis_lock_test::Redis{endpoint}.command("DEL", "token-0", "token-1");
-  return median(times.hand_offs);
 }
 
 }  // namespace redis_lock_benchmark

@@ -1,11 +1,15 @@
-/// instructions [<ceiling file>]
+/// instructions <ceiling file>
 ///
-/// Instructions of the client for one uncontended lock+unlock, the kernel excluded: callgrind runs N and 2N
-/// cycles, and what they differ by is N cycles, without start-up and without polling for replies. Reports the count;
-/// with a ceiling file, fails when it is above the number in there. One number is worth it: unlike any time, it is
-/// the same within a few tenths of a percent on a busy machine.
+/// Counts the client's instructions for one uncontended lock() and unlock(), without those of the
+/// kernel. Fails if the count is above the number in the ceiling file. Unlike a time, the count
+/// varies by only a few tenths of a percent on a busy machine.
+///
+/// callgrind counts a run of N cycles and a run of 2N cycles. Their difference is N cycles without
+/// the start of the program.
 
 #include <cstdlib>
+#include <filesystem>
+#include <fstream>
 #include <stdexcept>
 
 #include "measure.hpp"
@@ -14,12 +18,12 @@ namespace {
 
 using redis_lock_benchmark::RedisServer;
 
-double collected(const RedisServer& server, const std::string& what, int cycles) {
+double collected(const RedisServer& server, int cycles) {
   std::string output = (std::filesystem::temp_directory_path() / "callgrind.XXXXXX").string();
   ::close(::mkstemp(output.data()));
   const auto command = "valgrind --tool=callgrind --callgrind-out-file='" + output + "' '" +
-                       REDIS_LOCK_CYCLE "' '" + server.uri() + "' " + what + " " +
-                       std::to_string(cycles) + " >'" + output + ".log' 2>&1";
+                       REDIS_LOCK_CYCLE "' '" + server.uri() + "' " + std::to_string(cycles) +
+                       " >'" + output + ".log' 2>&1";
   const int status = std::system(command.c_str());
   double instructions = 0;
   std::ifstream file{output};
@@ -36,30 +40,25 @@ double collected(const RedisServer& server, const std::string& what, int cycles)
   return instructions;
 }
 
-/// What disturbs a run, such as a connection that had to be made anew, only ever adds instructions.
-double least_collected(const RedisServer& server, const std::string& what, int cycles) {
-  double least = collected(server, what, cycles);
-  for (int i = 0; i < 2; ++i) least = std::min(least, collected(server, what, cycles));
+/// Returns the smallest count of three runs. A disturbance, such as a reconnect, can only add
+/// instructions.
+double least_collected(const RedisServer& server, int cycles) {
+  double least = collected(server, cycles);
+  for (int i = 0; i < 2; ++i) least = std::min(least, collected(server, cycles));
   return least;
 }
 
-double per_cycle(const RedisServer& server, const std::string& what) {
+double per_cycle(const RedisServer& server) {
   constexpr int cycles = 1000;
-  return (least_collected(server, what, 2 * cycles) - least_collected(server, what, cycles)) /
-         cycles;
+  return (least_collected(server, 2 * cycles) - least_collected(server, cycles)) / cycles;
 }
 
 }  // namespace
 
 int main(int argc, char** argv) {
+  if (argc != 2) return 2;
   const RedisServer server;
-  const double count = per_cycle(server, "library");
-  redis_lock_benchmark::report("instructions", "library", {count});
-  if (argc < 2) {
-    redis_lock_benchmark::report("instructions", "deferred", {per_cycle(server, "deferred")});
-    redis_lock_benchmark::report("instructions", "baseline", {per_cycle(server, "baseline")});
-    return 0;
-  }
+  const double count = per_cycle(server);
   std::ifstream file{argv[1]};
   for (std::string line; file.peek() == '#';) std::getline(file, line);
   double ceiling = 0;

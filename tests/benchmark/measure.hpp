@@ -2,15 +2,19 @@
 
 #include <algorithm>
 #include <atomic>
+#include <cerrno>
 #include <chrono>
 #include <cstdio>
 #include <cstdlib>
-#include <ctime>
-#include <fstream>
+#include <functional>
 #include <memory>
+#include <stdexcept>
 #include <string>
+#include <system_error>
 #include <thread>
 #include <vector>
+
+#include <sched.h>
 
 #include "support/redis_server.hpp"
 
@@ -32,25 +36,46 @@ inline constexpr Transport transports[] = {Transport::unix_socket, Transport::tc
   return std::chrono::duration<double, std::micro>(time).count();
 }
 
-/// Returns whether to measure only the figures of docs/performance.md. `run.sh --publish` sets the
-/// variable.
-[[nodiscard]] inline bool only_published() {
-  return std::getenv("REDIS_LOCK_BENCHMARK_ONLY_PUBLISHED") != nullptr;
+/// Returns how often to repeat a measurement: `usual` times, unless the environment variable
+/// REDIS_LOCK_BENCHMARK_REPETITIONS gives another number.
+[[nodiscard]] inline int repetitions(int usual) {
+  const char* const count = std::getenv("REDIS_LOCK_BENCHMARK_REPETITIONS");
+  return count ? std::max(1, std::stoi(count)) : usual;
 }
 
-/// Returns how often to repeat a measurement: `usual` times, or `published` times if only the
-/// published figures are measured. REDIS_LOCK_BENCHMARK_REPETITIONS overrides both. If run.sh runs
-/// this program in several passes, returns the share of one pass, which is at least 1.
-[[nodiscard]] inline int repetitions(int usual, int published) {
-  const auto variable_or = [](const char* name, int fallback) {
-    const char* const value = std::getenv(name);
-    return value ? std::max(1, std::stoi(value)) : fallback;
-  };
-  const int total =
-      variable_or("REDIS_LOCK_BENCHMARK_REPETITIONS", only_published() ? published : usual);
-  return std::max(1, total / variable_or("REDIS_LOCK_BENCHMARK_PASSES", 1));
+/// Returns the numbers of the cores that the program was allowed to use when it first called this
+/// function.
+[[nodiscard]] inline const std::vector<std::size_t>& allowed_cores() {
+  static const auto cores = [] {
+    cpu_set_t allowed{};
+    ::sched_getaffinity(0, sizeof allowed, &allowed);
+    std::vector<std::size_t> numbers;
+    for (std::size_t core = 0; core < CPU_SETSIZE; ++core) {
+      if (CPU_ISSET(core, &allowed)) numbers.push_back(core);
+    }
+    return numbers;
+  }();
+  return cores;
 }
-[[nodiscard]] inline int repetitions(int usual) { return repetitions(usual, usual); }
+
+/// Pins `server` to the second allowed core, and the calling thread to the first. Threads and
+/// processes that the calling thread starts later inherit its core, so call this function before
+/// constructing a Client.
+///
+/// The time of a round trip depends on whether client and server share a core. Without pinning,
+/// the scheduler can change that at any moment, even between a measurement and its baseline.
+inline void pin_to_separate_cores(const RedisServer& server) {
+  const auto& cores = allowed_cores();
+  if (cores.size() < 2) throw std::runtime_error("this benchmark needs two cores");
+  const auto pin = [](pid_t thread, std::size_t core) {
+    cpu_set_t only{};
+    CPU_SET(core, &only);
+    if (::sched_setaffinity(thread, sizeof only, &only) != 0)
+      throw std::system_error(errno, std::generic_category(), "sched_setaffinity");
+  };
+  pin(::gettid(), cores[0]);
+  pin(server.pid(), cores[1]);
+}
 
 /// Locks and unlocks `count` times.
 template <class Locking>
@@ -61,14 +86,7 @@ void cycle(Locking& lock, int count = 1) {
   }
 }
 
-/// CPU time of this thread so far, or by CLOCK_PROCESS_CPUTIME_ID of this process, in microseconds.
-[[nodiscard]] inline double cpu_time(clockid_t clock = CLOCK_THREAD_CPUTIME_ID) {
-  timespec time{};
-  ::clock_gettime(clock, &time);
-  return static_cast<double>(time.tv_sec) * 1e6 + static_cast<double>(time.tv_nsec) / 1e3;
-}
-
-/// The smallest of the samples that is no less than the share `q` of them.
+/// Returns the quantile `q` of the samples, for example their maximum if `q` is 1.
 [[nodiscard]] inline double quantile(Samples samples, double q) {
   const auto rank = std::min(samples.size() - 1,
                              static_cast<std::size_t>(q * static_cast<double>(samples.size())));
@@ -79,29 +97,46 @@ void cycle(Locking& lock, int count = 1) {
 
 [[nodiscard]] inline double median(const Samples& samples) { return quantile(samples, 0.5); }
 
-/// One line of JSON on the standard output, for report.py: what was measured (it knows the goals), in
-/// which case, one value for each repetition.
-inline void report(const std::string& figure, const std::string& where, const Samples& samples) {
-  std::printf(R"({"figure": "%s", "case": "%s", "samples": [)", figure.c_str(), where.c_str());
-  const char* separator = "";
-  for (const double sample : samples) {
-    std::printf("%s%.6g", separator, sample);
-    separator = ", ";
-  }
-  std::puts("]}");
-  std::fflush(stdout);
+/// A lock of any type.
+struct AnyLock {
+  std::function<void()> lock, unlock;
+};
+
+template <class Locking, class... Arguments>
+[[nodiscard]] AnyLock make_any(const Arguments&... arguments) {
+  const auto lock = std::make_shared<Locking>(arguments...);
+  return {[lock] { lock->lock(); }, [lock] { lock->unlock(); }};
 }
 
-/// A number out of a status file of /proc, such as "Threads:" of /proc/self/status; 0 if it is not there.
-inline double number_in(const std::string& status_file, const std::string& field) {
-  std::ifstream status{status_file};
-  for (std::string word; status >> word;) {
-    if (word != field) continue;
-    double number = 0;
-    status >> number;
-    return number;
+/// Returns for each lock the median time of one lock() and unlock(), in microseconds. Sleeps for
+/// `pause` before each lock(), and does not count that time.
+///
+/// The locks take turns of a few cycles, so that whatever slows the machine slows all of them.
+[[nodiscard]] inline Samples cycle_times(const std::vector<AnyLock>& locks,
+                                         std::chrono::microseconds pause = {}) {
+  constexpr int turns = 50, cycles_per_turn = 10;
+  std::vector<Samples> times(locks.size());
+  for (int turn = 0; turn < turns; ++turn) {
+    for (std::size_t i = 0; i < locks.size(); ++i) {
+      cycle(locks[i]);  // the server may still be busy with the previous lock
+      for (int j = 0; j < cycles_per_turn; ++j) {
+        std::this_thread::sleep_for(pause);
+        const auto start = Clock::now();
+        cycle(locks[i]);
+        times[i].push_back(microseconds(Clock::now() - start));
+      }
+    }
   }
-  return 0;
+  Samples medians;
+  for (const auto& each : times) medians.push_back(median(each));
+  return medians;
+}
+
+/// Prints one sample of `figure` in the case `where`, as a line of JSON for report.py. Thread-safe.
+inline void report(const std::string& figure, const std::string& where, double sample) {
+  std::printf("{\"figure\": \"%s\", \"case\": \"%s\", \"sample\": %.6g}\n", figure.c_str(),
+              where.c_str(), sample);
+  std::fflush(stdout);
 }
 
 }  // namespace redis_lock_benchmark

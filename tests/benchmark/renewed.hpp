@@ -1,5 +1,7 @@
 #pragma once
 
+#include <fstream>
+
 #include <redis_lock/client.hpp>
 #include <redis_lock/options.hpp>
 
@@ -9,25 +11,33 @@
 
 namespace redis_lock_benchmark {
 
-/// Many locks of one Client, all held; and what the process and the server have for them.
+/// Returns the number of threads of this process.
+[[nodiscard]] inline double thread_count() {
+  std::ifstream status{"/proc/self/status"};
+  for (std::string word; status >> word && word != "Threads:";) {
+  }
+  double count = 0;
+  status >> count;
+  return count;
+}
+
+/// Holds many locks of one Client, and counts the threads and connections that they need.
 template <class Locking>
 class Renewed {
  public:
-  /// `name_of(i)` is the name of one of them.
+  /// Acquires `count` locks. `name_of(i)` returns the name of lock i.
   template <class NameOf>
   Renewed(const RedisServer& server, int count, const redis_lock::Options& options, NameOf name_of)
       : redis_(server.endpoint()), client_(server.endpoint()) {
     connections_before_ = redis_.info("connected_clients");
-    threads_before_ = number_in("/proc/self/status", "Threads:");
+    threads_before_ = thread_count();
     for (int i = 0; i < count; ++i) {
       locks_.push_back(std::make_unique<Locking>(client_, name_of(i), options));
       locks_.back()->lock();
     }
   }
 
-  [[nodiscard]] double threads() const {
-    return number_in("/proc/self/status", "Threads:") - threads_before_;
-  }
+  [[nodiscard]] double threads() const { return thread_count() - threads_before_; }
   [[nodiscard]] double connections() const {
     return static_cast<double>(redis_.info("connected_clients") - connections_before_);
   }

@@ -28,7 +28,7 @@ class ReaderLock {
   redis_lock::SharedLock lock_;
 };
 
-/// Which acquisitions of a worker read, and which write: the same in every run.
+/// Decides which acquisitions of a worker are read locks. The sequence is the same in every run.
 class Mixture {
  public:
   Mixture(int worker, int percent_readers)

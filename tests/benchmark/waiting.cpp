@@ -1,8 +1,9 @@
-/// waiting [<waits>]
+/// Measures async_lock():
 ///
-/// Waiting without a thread, beside threads that block, by turns: uncontended, a hand-off, and many idle waits.
+/// - of a free lock, relative to lock();
+/// - in a hand-off, relative to a hand-off to lock();
+/// - of many free locks at once, relative to raw connections.
 
-#include <cstdlib>
 #include <deque>
 #include <future>
 #include <mutex>
@@ -14,7 +15,6 @@
 
 #include "baseline.hpp"
 #include "measure.hpp"
-#include "support/eventually.hpp"
 #include "support/no_lock_analysis.hpp"
 #include "support/proxy.hpp"
 
@@ -27,7 +27,8 @@ using redis_lock::Error;
 using redis_lock::Lock;
 using Guard = std::unique_lock<Lock>;
 
-/// Between two uses. Without it, the next call would wait for the release before it, which no thread waits for.
+/// The sleep between two acquisitions. A callback does not wait for the reply to its release, so
+/// without the sleep, the time of the next acquisition would include that release.
 constexpr auto pause = 100us;
 
 /// How many turns each way of waiting has in one repetition.
@@ -76,68 +77,42 @@ void time_hand_offs(const RedisServer& server, Lock& holder, Samples& times, con
   }
 }
 
-struct Usage {
-  double switches, cpu, memory, threads;
-};
-Usage used() {
-  rusage usage{};
-  ::getrusage(RUSAGE_SELF, &usage);
-  return {static_cast<double>(usage.ru_nvcsw + usage.ru_nivcsw), cpu_time(CLOCK_PROCESS_CPUTIME_ID),
-          number_in("/proc/self/status", "VmRSS:"), number_in("/proc/self/status", "Threads:")};
-}
-
-/// So many waits, each for a name of its own, which are then released in turn.
-void measure_crowd(std::size_t count, bool with_threads) {
-  const RedisServer server{redis_lock_test::any_transport, {"--maxclients", "20000"}};
-  const Client client{server.endpoint()}, others{server.endpoint()};
-  redis_lock_test::Redis redis{server.endpoint()};
-  std::vector<std::unique_ptr<Lock>> holders, waiters;
-  for (std::size_t i = 0; i < count; ++i) {
-    const auto name = std::to_string(i);
-    holders.push_back(std::make_unique<Lock>(others, name));
-    holders.back()->lock();
-    waiters.push_back(std::make_unique<Lock>(client, name));
-  }
-  std::atomic<std::size_t> entered{0};
-  std::vector<std::thread> threads;
-  const auto before = used();
-  for (const auto& waiter : waiters) {
-    if (with_threads) {
-      threads.emplace_back([&] {
-        const Guard guard{*waiter};
-        ++entered;
+/// Measures one repetition of both comparisons with lock(), on a new server.
+void compare_with_blocking(Transport transport) {
+  const RedisServer server{transport};
+  pin_to_separate_cores(server);
+  const Client client{server.endpoint()};
+  Lock lock{client, "waiting"}, holder{client, "waiting"};
+  Samples blocking, by_callback, to_thread, to_callback;
+  for (int round = 0; round < rounds; ++round) {
+    time_blocking(lock, blocking);
+    time_callbacks(lock, by_callback);
+    time_hand_offs(server, holder, to_thread, [&](auto& entered) {
+      return std::async(std::launch::async, [&] {
+        const Guard guard{lock};
+        entered.set_value(Clock::now());
       });
-    } else {
-      async_lock(*waiter, [&](const Error*, const Guard&) { ++entered; });
-    }
+    });
+    time_hand_offs(server, holder, to_callback, [&](auto& entered) {
+      return async_lock(lock, [&](const Error*, Guard guard) {
+        const auto now = Clock::now();
+        guard.unlock();
+        entered.set_value(now);
+      });
+    });
   }
-  while (static_cast<std::size_t>(redis.info("blocked_clients")) < count)
-    std::this_thread::sleep_for(10ms);
-  std::this_thread::sleep_for(4s);
-  const auto idle = used();
-  const auto seconds = 10.0;
-  std::this_thread::sleep_for(10s);
-  const auto later = used();
-  const auto start = Clock::now();
-  for (const auto& holder : holders) holder->unlock();
-  while (entered < count) std::this_thread::sleep_for(200us);
-  const auto taken = microseconds(Clock::now() - start) / 1000;
-  for (auto& thread : threads) thread.join();
-  const auto where = std::to_string(count) + (with_threads ? " threads" : " callbacks");
-  report("waiting_memory_kib", where, {(idle.memory - before.memory) / static_cast<double>(count)});
-  if (!with_threads) report("waiting_threads", where, {idle.threads - before.threads});
-  report("waiting_switches_per_second", where, {(later.switches - idle.switches) / seconds});
-  report("waiting_cpu_percent", where, {(later.cpu - idle.cpu) / seconds / 1e4});
-  report("waiting_released_in_turn_ms", where, {taken});
+  report("callback_over_lock", name_of(transport), median(by_callback) / median(blocking));
+  report("callback_handoff_over_thread", name_of(transport),
+         median(to_callback) / median(to_thread));
 }
 
-/// So many free names are locked at once on a server that is 100 ms away, and wants a password: until all are held, over raw
-/// connections that are opened, greet the server and send SET, each all at once.
+/// Measures the time to acquire `count` free locks at once, on a server that has a round trip of
+/// 100 ms and needs a password. The baseline opens `count` raw connections, sends AUTH on all of
+/// them, and then sends SET on all of them.
 void measure_burst(int count) {
   const RedisServer server{redis_lock_test::any_transport,
                            {"--maxclients", "20000", "--requirepass", "secret"},
                            "secret"};
-  Samples ratios;
   for (int i = 0; i < repetitions(3); ++i) {
     redis_lock_test::Proxy far{server.endpoint()};
     far.delay_replies(100ms);
@@ -148,14 +123,14 @@ void measure_burst(int count) {
       std::vector<std::unique_ptr<RawConnection>> connections;
       for (int name = 0; name < count; ++name)
         connections.push_back(std::make_unique<RawConnection>(bare));
-      const auto ask_all = [&](const auto& command_of) {
+      const auto send_to_all = [&](const auto& command_of) {
         for (int name = 0; name < count; ++name)
           connections[static_cast<std::size_t>(name)]->send(command_of(std::to_string(name)));
         for (const auto& connection : connections) (void)connection->receive();
       };
       using redis_lock::detail::Commands;
-      ask_all([](const std::string&) { return Commands{}.add({"AUTH", "secret"}).bytes(); });
-      ask_all([](const std::string& name) {
+      send_to_all([](const std::string&) { return Commands{}.add({"AUTH", "secret"}).bytes(); });
+      send_to_all([](const std::string& name) {
         return Commands{}.add({"SET", "raw:" + name, "id", "NX", "PX", "100"}).bytes();
       });
     }
@@ -174,58 +149,23 @@ void measure_burst(int count) {
       });
     }
     done.get_future().wait();
-    ratios.push_back(failed == 0 ? microseconds(Clock::now() - start) / microseconds(baseline)
-                                 : 1e9);
+    const auto library = Clock::now() - start;
+    if (failed > 0) throw std::runtime_error("async_lock() of a free lock failed");
+    report("burst_over_raw", std::to_string(count) + " locks",
+           microseconds(library) / microseconds(baseline));
   }
-  report("burst_over_raw", std::to_string(count) + " names, 100 ms away", ratios);
 }
 
 }  // namespace
 
-int main(int argc, char** argv) {
+int main() {
   ::prctl(PR_SET_TIMERSLACK, 1000);
   rlimit descriptors{};
   ::getrlimit(RLIMIT_NOFILE, &descriptors);
   descriptors.rlim_cur = descriptors.rlim_max;
   ::setrlimit(RLIMIT_NOFILE, &descriptors);
-  for (const auto transport : transports) {
-    const RedisServer server{transport};
-    const Client client{server.endpoint()};
-    Lock lock{client, "waiting"}, holder{client, "waiting"};
-    Samples uncontended, uncontended_us, handed, handed_us;
-    for (int i = 0; i < repetitions(11); ++i) {
-      Samples blocking, by_callback, to_thread, to_callback;
-      for (int round = 0; round < rounds; ++round) {
-        time_blocking(lock, blocking);
-        time_callbacks(lock, by_callback);
-        time_hand_offs(server, holder, to_thread, [&](auto& entered) {
-          return std::async(std::launch::async, [&] {
-            const Guard guard{lock};
-            entered.set_value(Clock::now());
-          });
-        });
-        time_hand_offs(server, holder, to_callback, [&](auto& entered) {
-          return async_lock(lock, [&](const Error*, Guard guard) {
-            const auto now = Clock::now();
-            guard.unlock();
-            entered.set_value(now);
-          });
-        });
-      }
-      uncontended.push_back(median(by_callback) / median(blocking));
-      uncontended_us.push_back(median(by_callback));
-      handed.push_back(median(to_callback) / median(to_thread));
-      handed_us.push_back(median(to_callback));
-    }
-    report("callback_over_lock", name_of(transport), uncontended);
-    report("callback_us", name_of(transport), uncontended_us);
-    report("callback_handoff_over_thread", name_of(transport), handed);
-    report("callback_handoff_us", name_of(transport), handed_us);
+  measure_burst(1500);  // before the program is pinned, because its proxy needs CPU time too
+  for (int i = 0; i < repetitions(11); ++i) {
+    for (const auto transport : transports) compare_with_blocking(transport);
   }
-  const auto count = static_cast<std::size_t>(argc > 1 ? std::atoi(argv[1]) : 1000);
-  if (!only_published()) {
-    measure_crowd(count, false);
-    measure_crowd(count, true);
-  }
-  measure_burst(1500);  // last, as the memory that it frees would distort measure_crowd()
 }
