@@ -228,6 +228,55 @@ TEST(MalformedUri, IsRefusedWithTheReason) {
   }
 }
 
+/// URIs that end with the '=' of a parameter that takes free text.
+std::vector<std::string> uris_before_free_text() {
+  std::vector<std::string> all;
+  for (const std::string name :
+       {"namespace", "client_name", "sentinel_username", "sentinel_password", "ca_file",
+        "cert_file", "key_file", "server_name"})
+    all.push_back("rediss+sentinel://h/m?" + name + '=');
+  return all;
+}
+
+TEST(MalformedUri, HasAValueThatSwallowsAParameter) {
+  for (const auto& uri : uris_before_free_text()) {
+    const auto spelling = uri.substr(uri.find('?') + 1) + "...&retry_for=...";
+    for (const auto& [separator, escaped] :
+         Uris{{"?", "%3F"}, {";", "%3B"}, {",", "%2C"}, {"; ", "%20"}, {"?x?", "%3F"}}) {
+      EXPECT_THAT(complaint(uri + "s3cr3t" + separator + "retry_for=1m"),
+                  AllOf(HasSubstr(spelling), HasSubstr(escaped), Not(HasSubstr("s3cr3t"))));
+    }
+  }
+  for (const auto* uri :
+       {"redis://h?namespace=a\\&db=1", "redis://h?namespace=a?&db=1", "redis://h?namespace=?db=1",
+        "redis://h?namespace=a?ca_file=/f", "unix:///s?db=1&client_name=a?namespace=b&retry_for=1"})
+    EXPECT_THAT(complaint(uri), HasSubstr("only '&' separates parameters")) << uri;
+}
+
+TEST(MalformedUri, HasAValueInQuotes) {
+  for (const auto& uri : uris_before_free_text()) {
+    for (const auto& [value, escaped] : Uris{{"\"s3cr3t\"", "%22"},
+                                             {"'s3cr3t'&db=1", "%27"},
+                                             {"''", "%27"},
+                                             {"\xe2\x80\x9cs3cr3t\xe2\x80\x9d", "%E2%80%9C"}}) {
+      EXPECT_THAT(complaint(uri + value), AllOf(HasSubstr("stands in quotes"), HasSubstr(escaped),
+                                                Not(HasSubstr("s3cr3t"))));
+    }
+  }
+}
+
+TEST(Uri, TakesAnyValueThatIsNotEvidentlyAMistake) {
+  for (const std::string value : {"prod/2", "a,b", "shop:staging", "gr\xc3\xbcn", "a?b=c;d", "a;db",
+                                  "a?dbs=1", "mydb=1", "db=1", "it's", "'", "\"a'", "a?", "a\\"}) {
+    EXPECT_EQ(Endpoint::parse("redis://h?namespace=" + value).key_namespace, value);
+    const auto uri = "redis+sentinel://h/m?sentinel_password=" + value + "&db=1";
+    EXPECT_EQ(Endpoint::parse(uri).sentinel->password, value);
+  }
+  for (const auto& [encoded, value] :
+       Uris{{"a%3Fdb=1", "a?db=1"}, {"a?db%3D1", "a?db=1"}, {"%22a\"", "\"a\""}})
+    EXPECT_EQ(Endpoint::parse("redis://h?namespace=" + std::string(encoded)).key_namespace, value);
+}
+
 TEST(MalformedUri, ShowsAnInvisibleCharacterInIt) {
   for (const auto& [uri, escaped] : Uris{{"unix:///run/s\r\n?db=1", "%0D"},
                                          {"redis://h\xe2\x80\x8b:6379", "%E2%80%8B"},

@@ -6,8 +6,8 @@
 
 namespace redis_lock::detail {
 
-/// The exception of Endpoint::parse(). reason() quotes nothing of the URI, except the name of an
-/// unknown parameter.
+/// The exception of Endpoint::parse(). reason() quotes nothing of the URI, except the names of
+/// parameters, and a character that must be percent-encoded.
 class MalformedUri : public std::invalid_argument {
  public:
   /// Builds the message from `quoted`, which is the URI without its secrets, and from `reason`.

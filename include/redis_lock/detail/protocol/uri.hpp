@@ -108,13 +108,8 @@ class UriParser {
     for (; !text.empty(); text.remove_prefix(1)) {
       const auto size = invisible_prefix_size(text);
       if (size == 0) continue;
-      std::string escaped;
-      for (const char byte : text.substr(0, size)) {
-        constexpr std::string_view digits = "0123456789ABCDEF";
-        const auto value = static_cast<unsigned char>(byte);
-        escaped.append({'%', digits[value / 16], digits[value % 16]});
-      }
-      fail("an invisible character is in it: remove it, or write it as " + escaped);
+      fail("an invisible character is in it: remove it, or write it as " +
+           percent_encode(text.substr(0, size)));
     }
   }
 
@@ -153,6 +148,17 @@ class UriParser {
     const auto tail = text.substr(at + 1);
     text = text.substr(0, at);
     return tail;
+  }
+
+  /// Returns `text` with every byte written as a percent escape.
+  [[nodiscard]] static std::string percent_encode(std::string_view text) {
+    std::string escaped;
+    for (const char byte : text) {
+      constexpr std::string_view digits = "0123456789ABCDEF";
+      const auto value = static_cast<unsigned char>(byte);
+      escaped.append({'%', digits[value / 16], digits[value % 16]});
+    }
+    return escaped;
   }
 
   /// Returns `text` with its percent escapes decoded. `what` names the part in an error message.
@@ -230,21 +236,22 @@ class UriParser {
     bool is_given = false;
   };
 
-  /// Returns the query parameters that are allowed for this URI's scheme.
-  [[nodiscard]] std::vector<Parameter> known_parameters() {
-    std::vector<Parameter> all{{"connect_timeout", nullptr, &endpoint_.connect_timeout},
-                               {"command_timeout", nullptr, &endpoint_.command_timeout},
-                               {"retry_for", nullptr, &endpoint_.retry_for},
+  /// Returns the query parameters that are allowed for the scheme of `endpoint`. Their pointers
+  /// refer to the fields of `endpoint`.
+  [[nodiscard]] static std::vector<Parameter> known_parameters(Endpoint& endpoint) {
+    std::vector<Parameter> all{{"connect_timeout", nullptr, &endpoint.connect_timeout},
+                               {"command_timeout", nullptr, &endpoint.command_timeout},
+                               {"retry_for", nullptr, &endpoint.retry_for},
                                {"spin"},
                                {"max_idle"},
-                               {"client_name", &endpoint_.client_name},
+                               {"client_name", &endpoint.client_name},
                                {"db"},
                                {"namespace"}};
-    if (auto& sentinel = endpoint_.sentinel) {
+    if (auto& sentinel = endpoint.sentinel) {
       all.insert(all.end(), {{"sentinel_username", &sentinel->username},
                              {"sentinel_password", &sentinel->password}});
     }
-    if (auto& tls = endpoint_.tls) {
+    if (auto& tls = endpoint.tls) {
       all.insert(all.end(), {{"ca_file", &tls->ca_file},
                              {"cert_file", &tls->cert_file},
                              {"key_file", &tls->key_file},
@@ -257,7 +264,7 @@ class UriParser {
   /// Parses `query`, the text after the '?', into endpoint_. Throws MalformedUri if a parameter is
   /// unknown, is given twice, or has an invalid value.
   void read_parameters(std::string_view query) {
-    auto known = known_parameters();
+    auto known = known_parameters(endpoint_);
     for (int position = 1; !query.empty(); ++position) {
       auto name = query;
       query = split_off(name, '&');
@@ -270,8 +277,52 @@ class UriParser {
         fail("unknown parameter: number " + std::to_string(position) + " behind the '?'" +
              quote_name_if_safe(name, value.data() != nullptr) + "; known are " + names);
       }
+      if (found->text_field || name == "namespace") {
+        refuse_quoted_value(name, value);
+        refuse_wrong_separator(name, value, query);
+      }
       read_parameter(*found, value);
       if (std::exchange(found->is_given, true)) fail("parameter given twice: " + std::string(name));
+    }
+  }
+
+  /// Throws MalformedUri if the value of the parameter `name` stands in quotation marks. Programs
+  /// with `namespace="prod"` and `namespace=prod` would silently fail to exclude each other.
+  void refuse_quoted_value(std::string_view name, std::string_view value) const {
+    using Pair = std::pair<std::string_view, std::string_view>;
+    // The last two pairs are the typographic marks that editors and chat programs substitute.
+    for (const auto& [open, close] :
+         {Pair{"\"", "\""}, Pair{"'", "'"}, Pair{"`", "`"}, Pair{"\\\"", "\\\""},
+          Pair{"\xe2\x80\x9c", "\xe2\x80\x9d"}, Pair{"\xe2\x80\x98", "\xe2\x80\x99"}}) {
+      if (value.size() < open.size() + close.size() || !begins_with(value, open)) continue;
+      if (value.substr(value.size() - close.size()) != close) continue;
+      fail("the value of " + std::string(name) + " stands in quotes: write " + std::string(name) +
+           "=... without them, or if they belong to the value, write the first as " +
+           percent_encode(open));
+    }
+  }
+
+  /// Throws MalformedUri if the value of the parameter `name` has evidently swallowed another
+  /// parameter, as in `namespace=prod?retry_for=1m`, or a part of the separator, as in
+  /// `namespace=prod\&retry_for=1m`. `following` is the query after the '&' that ends the value.
+  void refuse_wrong_separator(std::string_view name, std::string_view value,
+                              std::string_view following) const {
+    Endpoint of_every_scheme;
+    of_every_scheme.sentinel.emplace();
+    of_every_scheme.tls.emplace();
+    const auto known = known_parameters(of_every_scheme);
+    constexpr const char* separators = "?;, \\";
+    for (auto at = value.find_first_of(separators); at != value.npos;
+         at = value.find_first_of(separators, at + 1)) {
+      auto rest = value.substr(at + 1);
+      // A generated password may end with any character.
+      if (rest.empty() && name != "sentinel_password") rest = following;
+      for (const auto& next : known) {
+        if (!begins_with(rest, next.name) || rest.substr(next.name.size(), 1) != "=") continue;
+        fail("only '&' separates parameters: write " + std::string(name) + "=...&" +
+             std::string(next.name) + "=..., or if the '" + value[at] +
+             "' belongs to the value, write it as " + percent_encode(value.substr(at, 1)));
+      }
     }
   }
 
