@@ -253,6 +253,15 @@ TEST(MalformedUri, HasAValueThatSwallowsAParameter) {
     EXPECT_THAT(complaint(uri), HasSubstr("only '&' separates parameters")) << uri;
 }
 
+TEST(MalformedUri, SaysThatADelimiterInThePasswordMustBeEncoded) {
+  for (const auto* uri : {"redis://ann:a/b@h", "redis://:a/b@h", "redis://ann:12/b@h:1/0",
+                          "redis://ann:a@b/c@h", "redis://ann:a?b@h", "unix://ann:a/b@/s",
+                          "redis+sentinel://ann:/b@h/m", "rediss+cluster://:a/b@h,i"})
+    EXPECT_THAT(complaint(uri), HasSubstr("must be percent-encoded, as %2F or %3F")) << uri;
+  for (const auto* uri : {"redis://ann:a@h:x/0", "redis://h:x/0", "unix:///a:b@c?x=1"})
+    EXPECT_THAT(complaint(uri), Not(HasSubstr("percent-encoded"))) << uri;
+}
+
 TEST(MalformedUri, HasAValueInQuotes) {
   for (const auto& uri : uris_before_free_text()) {
     for (const auto& [value, escaped] : Uris{{"\"s3cr3t\"", "%22"},

@@ -98,8 +98,20 @@ class UriParser {
 
  private:
   /// Throws MalformedUri. `reason` must not quote the URI.
-  [[noreturn]] void fail(const std::string& reason) const {
+  [[noreturn]] void fail(std::string reason) const {
+    if (may_have_delimiter_in_password())
+      reason += "; a '/' or '?' in the password must be percent-encoded, as %2F or %3F";
     throw MalformedUri{without_secrets(), reason};
+  }
+
+  /// Returns whether the text after the scheme has a ':', then a '/' or '?', and later an '@'.
+  /// If that is a password, the parser has taken its beginning for a port.
+  [[nodiscard]] bool may_have_delimiter_in_password() const {
+    const auto separator = uri_.find("://");
+    if (separator == uri_.npos) return false;
+    const auto rest = uri_.substr(separator + 3);
+    const auto delimiter = rest.find_first_of("/?");
+    return rest.find(':') < delimiter && rest.find('@', delimiter) != rest.npos;
   }
 
   /// Throws MalformedUri if `text` contains an invisible character. Such a character is easily
