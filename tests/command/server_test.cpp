@@ -1,5 +1,7 @@
 #include <sys/stat.h>
 
+#include <random>
+
 #include "command.hpp"
 
 // Where redis-lock finds its server, and what it tells others of the URI.
@@ -67,6 +69,9 @@ TEST_F(ServerOfCommand, QuotesNoLineOfItsFileInAnError) {
            {"KEY=s3cret\nREDIS_URL=\n", "REDIS_URL is empty"},
            {"REDIS_URL=" + server.uri() + "\nA=1\nexport REDIS_URL=s3cret", "more than once"},
            {server.uri() + "\rREDIS_URL=\r", "more than once"},
+           {server.uri() + "\n" + server.uri("namespace=s3cret"), "more than once"},
+           {"REDIS_URL=" + server.uri("namespace=s3cret\\&db=1"), "a shell would read"},
+           {"REDIS_URL=" + server.uri("namespace=s3cret; export REDIS_URL"), "a shell would read"},
            {"REDIS_URL=" + server.uri() + "\n#" + std::string(70'000, '-') + "\nREDIS_URL=s3cret\n",
             "more than once"},
            {"REDIS_URL=redis://127.0.0.1:1?namespace=$s3cret\n", "variables are not expanded"},
@@ -77,6 +82,58 @@ TEST_F(ServerOfCommand, QuotesNoLineOfItsFileInAnError) {
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64) << text;
     EXPECT_THAT(err(), AllOf(HasSubstr(file("env")), HasSubstr(reason), Not(HasSubstr("s3cret"))));
   }
+}
+
+TEST_F(ServerOfCommand, TakesCredentialsInAFileLiterally) {
+  const std::string password = "a;b\\c$d'e(f";
+  redis.command("ACL", "SETUSER", "ann", "on", ">" + password, "~*", "+@all");
+  const auto uri = "unix://ann:" + password + '@' + server.endpoint().unix_socket;
+  for (const auto& text : {"REDIS_URL=" + uri + "?db=1&retry_for=1s", uri + "\n'" + uri + "'\n",
+                           "A='; REDIS_URL=x' # REDIS_URL=x\nREDIS_URL=\"" + uri + '"'}) {
+    std::ofstream{file("env")} << text;
+    EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 0) << text << err();
+  }
+}
+
+TEST_F(ServerOfCommand, IsReadFromAFileAsAShellReadsItOrIsRefused) {
+  std::mt19937 random{20'261'226};
+  const auto pick = [&](const Words& choices) { return choices[random() % choices.size()]; };
+  const auto uri = server.uri("namespace=prod");
+  // Prints the name of each key that exists while the lock is held.
+  const auto keys = "redis-cli -s " + server.endpoint().unix_socket + " keys '*lock:*'";
+  int accepted = 0, refused = 0;
+  for (int i = 0; i < 150; ++i) {
+    const auto quote = pick({"", "", "'", "\""});
+    auto line = pick({"", "", "", "export ", "  ", "A=1 ", "A='1'; ", "readonly "});
+    if (!line.empty() && random() % 2 == 0) line = "REDIS_URL='" + uri + "'\n" + line;
+    line += "REDIS_URL=" + quote + uri;
+    line +=
+        pick({"",   "",  "",   "-2",    "/a,b", "\\-2", "\\\\", "$A",  "${A}",  "`true`", "$(true)",
+              ":~", "*", "''", "\"a\"", "'a'",  ";",    " B=2", "%20", "\\\n2", ">out2",  "!"});
+    line += pick({"", "", "", "\\&retry_for=1m", "'&'retry_for=1m"});
+    if (!quote.empty()) line += pick({"", "&retry_for=1m"});
+    line += quote;
+    line += pick({"", "", "", "", " ", " # it's", "; export REDIS_URL", ";", "a", "\nB=2"});
+    std::ofstream{file("env")} << line << '\n';
+    const auto status = status_of(run({"--uri-file", file("env")}, keys));
+    if (status == 64) {
+      ++refused;
+      continue;
+    }
+    ++accepted;
+    ASSERT_EQ(status, 0) << line << err();
+    const auto key_from_file = out();
+    auto shell = in_background([&] {
+      std::filesystem::current_path(folder);
+      ::unsetenv("REDIS_URL");
+      return execute({"/bin/sh", "-c", ". ./env; printf %s \"$REDIS_URL\""});
+    });
+    ASSERT_EQ(status_of(shell), 0) << line << err();
+    EXPECT_EQ(key_from_file, redis_lock::Endpoint::parse(out()).key_namespace + ':' + key + '\n')
+        << line;
+  }
+  EXPECT_GE(accepted, 15);
+  EXPECT_GE(refused, 15);
 }
 
 TEST_F(ServerOfCommand, IsReadFromAPipeThatStaysOpen) {

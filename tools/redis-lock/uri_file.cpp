@@ -43,6 +43,45 @@ std::optional<std::string> utf8_of_utf16(std::string text) {
   return is_whole ? std::optional{converted} : std::nullopt;
 }
 
+/// Returns `uri` without its user name and passwords.
+std::string without_user_and_passwords(std::string uri) {
+  if (const auto at = uri.find("sentinel_password="); at != uri.npos)
+    uri.erase(at, uri.find('&', at) - at);
+  const auto scheme = uri.find("://");
+  if (scheme == uri.npos) return uri;
+  const auto begin = scheme + 3;
+  const auto at = uri.rfind('@', uri.find_first_of("/?", begin));
+  return at != uri.npos && at > begin ? uri.erase(begin, at - begin) : uri;
+}
+
+/// Returns whether a shell may assign another URI than the literal text of `value`, which follows
+/// the '=' of a line. Programs that load the file in different ways would then silently use
+/// different locks.
+///
+/// Two differences are accepted, because many .env files have them. A bare '&' makes a shell assign
+/// nothing at all. A difference in the credentials is not silent, since Redis refuses them.
+bool has_shell_syntax(std::string_view value) {
+  value = value.substr(0, value.find_last_not_of(" \t") + 1);
+  const bool is_quoted = value.size() > 1 && value.front() == value.back() &&
+                         (value.front() == '"' || value.front() == '\'');
+  const auto text = without_user_and_passwords(
+      std::string{is_quoted ? value.substr(1, value.size() - 2) : value});
+  if (is_quoted) return text.find_first_of(value.front() == '"' ? "\"\\$`" : "'") != text.npos;
+  return text.find_first_of("'\"\\$`;|<>() \t") != text.npos || text.find(":~") != text.npos;
+}
+
+/// Returns whether a shell may assign to REDIS_URL somewhere in `text`, as in `A=1; REDIS_URL=...`,
+/// `readonly REDIS_URL=...` or `REDIS_URL+=...`.
+bool may_assign_uri(std::string_view text) {
+  constexpr std::string_view name = "REDIS_URL", before_a_word = " \t;&|({'\"";
+  for (auto at = text.find(name); at != text.npos; at = text.find(name, at + 1)) {
+    const auto rest = text.substr(at + name.size());
+    const bool begins_word = at == 0 || before_a_word.find(text[at - 1]) != text.npos;
+    if (begins_word && (rest.starts_with('=') || rest.starts_with("+="))) return true;
+  }
+  return false;
+}
+
 /// Finds the URI in the text of a .env file, which it is given piece by piece.
 class UriFinder {
  public:
@@ -59,8 +98,11 @@ class UriFinder {
 
   /// Returns the first URI of the text so far, or nothing if there is none.
   [[nodiscard]] const std::optional<std::string>& uri() const { return uri_; }
-  /// Returns whether a later line has set REDIS_URL to another value than uri().
+  /// Returns whether a later line has set REDIS_URL to another value than uri(), or whether two
+  /// bare URIs differ.
   [[nodiscard]] bool has_conflict() const { return has_conflict_; }
+  /// Returns whether a line sets REDIS_URL in a way that only a shell understands.
+  [[nodiscard]] bool needs_shell() const { return needs_shell_; }
 
   /// Returns whether the text so far ends inside the quoted value of another variable.
   [[nodiscard]] bool is_inside_quotes() const { return open_quote_ != '\0'; }
@@ -69,24 +111,39 @@ class UriFinder {
   [[nodiscard]] std::optional<std::string_view> read_line(std::string_view line) {
     // A quoted value, such as a certificate, may have several lines. None of them is a setting.
     if (is_inside_quotes()) {
-      if (closing_quote(line, open_quote_) != line.npos) open_quote_ = '\0';
+      const auto end = closing_quote(line, open_quote_);
+      if (end == line.npos) return std::nullopt;
+      open_quote_ = '\0';
+      needs_shell_ |= may_assign_uri(without_comment(line.substr(end), 0));
       return std::nullopt;
     }
     line = without_blanks_and_quotes(line);
     if (line.empty() || line.front() == '#') return std::nullopt;
     if (line.starts_with("export ") || line.starts_with("export\t"))
       line = unindented(line.substr(7));
-    if (line.find("://") < line.find_first_of("= \t"))
-      return uri_ ? std::nullopt : std::optional{line};
+    if (line.find("://") < line.find_first_of("= \t")) {
+      if (!uri_) is_bare_ = true;
+      return is_bare_ ? std::optional{line} : std::nullopt;
+    }
 
     const auto equals = line.find('=');
     if (equals == line.npos) return std::nullopt;
     const auto value = unindented(line.substr(equals + 1));
     const bool is_quoted = value.starts_with('"') || value.starts_with('\'');
     const auto end_of_quotes = is_quoted ? closing_quote(value.substr(1), value.front()) : 0;
-    if (without_blanks_and_quotes(line.substr(0, equals)) == "REDIS_URL")
-      return without_comment(value, end_of_quotes);
-    if (end_of_quotes == value.npos) open_quote_ = value.front();
+    if (without_blanks_and_quotes(line.substr(0, equals)) == "REDIS_URL") {
+      const auto uri = without_comment(value, end_of_quotes);
+      needs_shell_ |= has_shell_syntax(uri);
+      return uri;
+    }
+    needs_shell_ |= may_assign_uri(without_comment(line.substr(0, equals + 1), 0));
+    if (end_of_quotes == value.npos) {
+      open_quote_ = value.front();
+    } else {
+      // The text begins with the '=' or the closing quotation mark, so `A=REDIS_URL=1` is no match.
+      const auto rest = is_quoted ? value.substr(end_of_quotes + 1) : line.substr(equals);
+      needs_shell_ |= may_assign_uri(without_comment(rest, 0));
+    }
     return std::nullopt;
   }
 
@@ -110,7 +167,8 @@ class UriFinder {
   }
 
   std::optional<std::string> uri_;
-  bool has_conflict_ = false;
+  bool is_bare_ = false;  // whether uri_ is a line of its own, and not the value of REDIS_URL
+  bool has_conflict_ = false, needs_shell_ = false;
   char open_quote_ = '\0';  // the quotation mark that ends the current value; '\0' outside quotes
 };
 
@@ -147,8 +205,14 @@ std::string read_uri_text(const std::string& path) {
   finder.read_lines(*rest);
   if (finder.has_conflict()) {
     refuse_uri_file(path,
-                    "REDIS_URL is set more than once, to different values, and programs disagree "
+                    "the URI is given more than once, with different values, and programs disagree "
                     "on which one counts: keep one line");
+  }
+  if (finder.needs_shell()) {
+    refuse_uri_file(path,
+                    "a shell would read REDIS_URL differently, because here variables are not "
+                    "expanded, and escapes and commands are not interpreted: write "
+                    "REDIS_URL='URI' on a line of its own");
   }
   if (finder.uri()) return *finder.uri();
   if (finder.is_inside_quotes())
