@@ -9,6 +9,7 @@
 #include <redis_lock/cache.hpp>
 #include <redis_lock/client.hpp>
 #include <redis_lock/detail/base/config.hpp>
+#include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/impl/value_lock.hpp>
 #include <redis_lock/lock.hpp>
 #include <redis_lock/options.hpp>
@@ -113,6 +114,16 @@ OnceResult try_call_once_for(Client client, const std::string& name,
   if (turn == detail::Once::Turn::busy) return OnceResult::busy;
   once.run(std::forward<F>(f));
   return OnceResult::ran;
+}
+/// Runs `f()` like the overload for milliseconds, but accepts any duration as `max_wait`, as
+/// Lock::try_lock_for() does. The duration is rounded up. From 100 years on, there is no limit.
+template <class F, class Rep, class Period>
+OnceResult try_call_once_for(Client client, const std::string& name,
+                             std::chrono::milliseconds period, F&& f,
+                             const std::chrono::duration<Rep, Period>& max_wait,
+                             Options options = {}) {
+  return try_call_once_for(std::move(client), name, period, std::forward<F>(f),
+                           detail::to_wait_limit(max_wait), std::move(options));
 }
 
 }  // namespace redis_lock

@@ -1,5 +1,6 @@
 // call_once() and its variants: a function that one process runs in each period.
 
+#include <limits>
 #include <stdexcept>
 
 #include "integration.hpp"
@@ -57,6 +58,29 @@ TEST_F(CallOnce, TimedTryTellsBusyFromDone) {
   EXPECT_EQ(patient.get(), OnceResult::done);
   EXPECT_EQ(try_for(0ms), OnceResult::done);
   EXPECT_EQ(ran, 0);
+}
+
+TEST_F(CallOnce, TimedTryAcceptsAnyDuration) {
+  using Seconds = std::chrono::duration<double>;
+  const auto start = [&](auto max_wait) {
+    return std::async(std::launch::async, [this, max_wait] {
+      return try_call_once_for(client, name, 60s, counting, max_wait);
+    });
+  };
+  std::vector<std::future<OnceResult>> patient;
+  const auto job = [&] {
+    patient.push_back(start(std::chrono::seconds::max()));
+    patient.push_back(start(std::chrono::hours::max()));
+    patient.push_back(start(std::chrono::nanoseconds::max()));
+    patient.push_back(start(Seconds{std::numeric_limits<double>::infinity()}));
+    EXPECT_EQ(start(std::chrono::hours::min() + 1h).get(), OnceResult::busy);
+    EXPECT_EQ(start(Seconds{std::numeric_limits<double>::quiet_NaN()}).get(), OnceResult::busy);
+    const Stopwatch watch;
+    EXPECT_EQ(start(Seconds{0.2}).get(), OnceResult::busy);
+    EXPECT_GE(watch.elapsed(), 200ms);
+  };
+  EXPECT_EQ(try_call_once_for(client, name, 60s, job, {}), OnceResult::ran);
+  for (auto& each : patient) EXPECT_EQ(each.get(), OnceResult::done);
 }
 
 TEST_F(CallOnce, TimedTryRunsIfTheOtherCallerFails) {

@@ -76,6 +76,14 @@ template <class Rep, class Period>
   return duration >= longest || from > never - longest ? never : from + duration;
 }
 
+/// Converts `duration` to milliseconds, rounded up and without overflow. Returns
+/// milliseconds::max() if the duration is too long. A NaN or a negative duration counts as zero.
+template <class Rep, class Period>
+[[nodiscard]] milliseconds to_wait_limit(const std::chrono::duration<Rep, Period>& duration) {
+  const auto end = after(Time{}, duration);
+  return end == never ? milliseconds::max() : std::chrono::ceil<milliseconds>(end - Time{});
+}
+
 /// Clamps `time` to a range that is safe for std::condition_variable::wait_until(). That function
 /// converts between clocks, which would overflow for Time::min() and Time::max().
 [[nodiscard]] inline Time clamp_for_wait(Time time) {
