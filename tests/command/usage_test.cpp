@@ -54,6 +54,52 @@ TEST_F(CommandUsage, IsExplainedAfterATypo) {
     EXPECT_EQ(status_of({"run", "-w", duration, name, "--", "true"}), 64) << duration;
 }
 
+TEST_F(CommandUsage, NeverShowsThePasswordOfAMisplacedUri) {
+  const auto socket = server.endpoint().unix_socket;
+  const auto expect_secret = [this](const Words& words, const std::string& url) {
+    EXPECT_GE(status_of(words, url), 0);
+    EXPECT_THAT(out() + err(), Not(HasSubstr("s3cr3t"))) << ::testing::PrintToString(words);
+  };
+  const auto uri = "unix://ann:s3cr3t@" + socket;
+  for (const auto* line :
+       {"run -w 1 -E 1 --verbose x -- true", "once --every 1 --verbose x -- true",
+        "list --key-prefix x", "show x", "show --once --json x", "show --semaphore x",
+        "reset --yes x", "reset --once --yes x"}) {
+    const auto usual = split(line);
+    for (std::size_t i = 0; i <= usual.size(); ++i) {
+      const auto position = static_cast<std::ptrdiff_t>(i);
+      for (const Words& added : {Words{uri}, {"--uri", uri}, {"-u" + uri}, {"--uri-file", uri}}) {
+        auto words = usual;
+        words.insert(words.begin() + position, added.begin(), added.end());
+        expect_secret(words, server.uri());
+      }
+      if (i == usual.size()) continue;
+      auto words = usual;
+      words[i] = uri;
+      expect_secret(words, server.uri());
+    }
+  }
+  const auto unreachable = "unix://" + file("none") + "?retry_for=0";
+  for (const std::string& odd : Words{"redis://:s3cr3t/ @\"\\\n\xff-s3cr3t@h", "tcp://ann:s3cr3t@h",
+                                      "redis://ann:s3cr3t" + std::string(80, '.') + "x@h",
+                                      "redis://ann:s3cr3t" + std::string(80, 'x') + "@h",
+                                      "redis+sentinel://h/m?sentinel_password=s3cr3t@s3cr3t"}) {
+    for (const Words& words : {Words{odd}, {"--uri=" + odd, "list"}, {"list", odd}, {"show", odd}})
+      expect_secret(words, unreachable);
+  }
+  expect_secret({"list", "-u", "ann:s3cr3t@h"}, unreachable);
+  expect_secret({"--uri=ann:s3cr3t@h", "list"}, unreachable);
+}
+
+TEST_F(CommandUsage, HidesOnlyCredentials) {
+  EXPECT_EQ(status_of({"list", "redis://ann:s3cr3t@h:1/2"}), 64);
+  EXPECT_THAT(err(), HasSubstr("redis://***@h:1/2"));
+  for (const std::string lock : {"https://h:1/@ann", "ssh://git@h/a", "user:ann@example.org"}) {
+    EXPECT_EQ(status_of({"show", lock}), 1);
+    EXPECT_EQ(out(), lock + " is free\n");
+  }
+}
+
 TEST_F(CommandUsage, NeedsThreadsAndExplainsHowToGetThem) {
   ::setenv("LD_PRELOAD", REDIS_LOCK_REFUSED_THREAD, 1);
   const auto status = status_of(run({}, "true"));

@@ -48,6 +48,9 @@ std::string time_left_text(const std::optional<std::chrono::milliseconds>& time_
   return text.data();
 }
 
+/// Returns the name of a lock for the standard output. The name may be a misplaced URI.
+std::string name_text(const std::string& name) { return printable(without_credentials(name)); }
+
 /// Formats a value for --json. JSON must be UTF-8, so invalid bytes become U+FFFD.
 std::string json_text(const nlohmann::json& json, int indent) {
   return json.dump(indent, ' ', true, nlohmann::json::error_handler_t::replace);
@@ -68,7 +71,7 @@ class LockFormatter {
     return row;
   }
   [[nodiscard]] Row row(const HeldLock& lock) {
-    Row row{printable(lock.name), printable(lock.owner), time_left_text(lock.time_left),
+    Row row{name_text(lock.name), printable(lock.owner), time_left_text(lock.time_left),
             kind_name(lock.kind)};
     if (shows_waiters_) row.push_back(waiter_count_text(lock));
     return row;
@@ -79,8 +82,9 @@ class LockFormatter {
   }
   [[nodiscard]] nlohmann::json json(const HeldLock& lock) {
     const auto waiting = waiter_count(lock);
-    nlohmann::json json{
-        {"name", lock.name}, {"holder", lock.owner}, {"kind", kind_name(lock.kind)}};
+    nlohmann::json json{{"name", without_credentials(lock.name)},
+                        {"holder", lock.owner},
+                        {"kind", kind_name(lock.kind)}};
     json["left_ms"] = lock.time_left ? nlohmann::json(lock.time_left->count()) : nullptr;
     json["waiters"] = waiting ? nlohmann::json(*waiting) : nullptr;
     return json;
@@ -192,7 +196,7 @@ int show_holders(const Target& target, const std::string& name, const OutputOpti
     for (const auto& holder : held) json.push_back(formatter.json(holder));
     print_json(json);
   } else if (held.empty()) {
-    std::cout << printable(name) << " is free\n";
+    std::cout << name_text(name) << " is free\n";
   } else {
     std::vector<Row> rows{formatter.titles()};
     for (const auto& holder : held) rows.push_back(formatter.row(holder));
@@ -211,7 +215,7 @@ int reset_holders(const Target& target, const std::string& name, bool yes, LockK
     const bool was_held = kind == LockKind::permit
                               ? redis_lock::Semaphore{target.endpoint, name, 1, options}.reset()
                               : redis_lock::SharedLock{target.endpoint, name, options}.reset();
-    std::cout << printable(name) << (was_held ? " was freed\n" : " is free\n");
+    std::cout << name_text(name) << (was_held ? " was freed\n" : " is free\n");
     return was_held ? Status::success : Status::negative_result;
   };
   return held == 0 ? free() : run_if_confirmed(yes, question, free);
@@ -255,7 +259,7 @@ int show_lock(const Target& target, const std::string& name, const OutputOptions
     if (output.json) {
       print_json(nullptr);
     } else {
-      std::cout << printable(name) << " is free\n";
+      std::cout << name_text(name) << " is free\n";
     }
     return Status::negative_result;
   }
@@ -263,7 +267,7 @@ int show_lock(const Target& target, const std::string& name, const OutputOptions
   if (output.json) {
     print_json(formatter.json(*held));
   } else {
-    std::cout << "name:    " << printable(held->name) << "\nholder:  " << printable(held->owner)
+    std::cout << "name:    " << name_text(held->name) << "\nholder:  " << printable(held->owner)
               << "\nleft:    " << time_left_text(held->time_left) << '\n';
     if (output.waiters) std::cout << "waiters: " << formatter.waiter_count_text(*held) << '\n';
   }
@@ -275,7 +279,7 @@ int reset_lock(const Target& target, const std::string& name, bool yes, LockKind
   auto lock = make_lock(target, name);
   const auto owner = lock.owner();
   if (!owner) {
-    std::cout << printable(name) << " is free\n";
+    std::cout << name_text(name) << " is free\n";
     return Status::negative_result;
   }
   const auto question =
@@ -284,11 +288,11 @@ int reset_lock(const Target& target, const std::string& name, bool yes, LockKind
       printable(name) + "\", which " + printable(*owner) + " holds?";
   return run_if_confirmed(yes, question, [&] {
     if (yes ? lock.reset() : lock.reset(*owner)) {
-      std::cout << printable(name) << " was freed\n";
+      std::cout << name_text(name) << " was freed\n";
       return Status::success;
     }
     // The user has agreed to free that holder's lock only, not that of whoever holds it now.
-    std::cout << printable(*owner) << " does not hold " << printable(name) << " any more\n";
+    std::cout << printable(*owner) << " does not hold " << name_text(name) << " any more\n";
     return Status::negative_result;
   });
 }
@@ -296,15 +300,16 @@ int reset_lock(const Target& target, const std::string& name, bool yes, LockKind
 int show_marker(const Target& target, const std::string& name, const OutputOptions& output) {
   const auto marker = read_marker(target, name);
   if (!marker) {
-    std::cout << (output.json ? "null" : printable(name) + " has no marker") << '\n';
+    std::cout << (output.json ? "null" : name_text(name) + " has no marker") << '\n';
     return Status::negative_result;
   }
   if (output.json) {
-    nlohmann::json json{{"name", name}, {"holder", marker->holder}, {"kind", "once"}};
+    nlohmann::json json{
+        {"name", without_credentials(name)}, {"holder", marker->holder}, {"kind", "once"}};
     json["left_ms"] = marker->time_left ? nlohmann::json(marker->time_left->count()) : nullptr;
     print_json(json);
   } else {
-    std::cout << "name:      " << printable(name) << "\nstored by: " << printable(marker->holder)
+    std::cout << "name:      " << name_text(name) << "\nstored by: " << printable(marker->holder)
               << "\nleft:      " << time_left_text(marker->time_left) << '\n';
   }
   return Status::success;
@@ -312,7 +317,7 @@ int show_marker(const Target& target, const std::string& name, const OutputOptio
 
 int reset_marker(const Target& target, const std::string& name, bool yes) {
   const auto report = [&](bool was_removed) {
-    std::cout << printable(name) << (was_removed ? " may run again\n" : " has no marker\n");
+    std::cout << name_text(name) << (was_removed ? " may run again\n" : " has no marker\n");
     return was_removed ? Status::success : Status::negative_result;
   };
   const auto marker = read_marker(target, name);

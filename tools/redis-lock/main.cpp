@@ -382,6 +382,7 @@ int main(int argc, char** argv) {
   std::setlocale(LC_CTYPE, "");
   int status = Status::success;
   try {
+    remember_credentials({argv, argv + argc});
     status = dispatch(argc, argv);
   } catch (const std::invalid_argument& error) {
     log_line(printable(error_text(error)));

@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <array>
 #include <cerrno>
 #include <cstdint>
@@ -16,6 +17,7 @@
 #include <ctime>
 #include <iostream>
 #include <string>
+#include <vector>
 
 namespace redis_lock_command {
 namespace {
@@ -55,6 +57,53 @@ bool is_control(std::uint32_t code) {
          (code >= 0x200b && code <= 0x200f) || (code >= 0x2028 && code <= 0x202e) ||
          (code >= 0x2060 && code <= 0x206f) || code == 0xfeff ||
          (code >= 0xfff9 && code <= 0xfffb) || (code >= 0xe0000 && code <= 0xe007f);
+}
+
+/// A part of an argument that no message may show.
+struct Secret {
+  /// The text that precedes the secret, such as "://". The same characters elsewhere are not
+  /// hidden, because a password may equal an ordinary word.
+  std::string lead;
+  /// The secret as it was given, and as messages may escape it.
+  std::array<std::string, 3> spellings;
+};
+
+/// The secrets of the command line. They are added before any other thread starts.
+std::vector<Secret> secrets;
+
+void add_secret(std::string_view lead, std::string_view text) {
+  if (text.empty()) return;
+  std::string in_ascii;  // as the library quotes the name of a lock
+  for (const char c : text) in_ascii += c >= ' ' && c <= '~' ? c : '?';
+  secrets.push_back({std::string{lead}, {std::string{text}, printable(text), printable(in_ascii)}});
+}
+
+/// Returns the part of `uri` after the "://" at `scheme_end` that may hold credentials.
+std::string_view credentials_of(std::string_view uri, std::size_t scheme_end) {
+  const auto scheme = uri.substr(0, scheme_end);
+  auto rest = uri.substr(scheme_end + 3);
+  if (rest.find("password=") != rest.npos) return rest;
+  // A password for Redis may contain a '/' by mistake. But another URL may be the name of a lock,
+  // such as https://example.org/@ann, so only its usual user:password@ is hidden.
+  const bool is_for_redis =
+      std::ranges::any_of(std::array{"redis", "valkey", "unix"},
+                          [&](const char* word) { return scheme.find(word) != scheme.npos; });
+  if (!is_for_redis) rest = rest.substr(0, rest.find('/'));
+  const auto at = rest.rfind('@');
+  return at != rest.npos && (is_for_redis || rest.find(':') < at) ? rest.substr(0, at) : "";
+}
+
+/// Returns the size of the secret with which `text` begins, or 0 if it does not. The library cuts a
+/// long name, so the beginning of the secret also counts if "..." follows it.
+std::size_t size_of_secret_at(std::string_view text, const Secret& secret) {
+  std::size_t longest = 0;
+  for (const auto& spelling : secret.spellings) {
+    const auto size =
+        static_cast<std::size_t>(std::ranges::mismatch(spelling, text).in2 - text.begin());
+    const bool is_cut = text.find("...\"", size - std::min<std::size_t>(size, 3)) <= size;
+    if (size == spelling.size() || is_cut) longest = std::max(longest, size);
+  }
+  return longest;
 }
 
 /// Scope guard that blocks SIGPIPE and SIGTTOU, which a write can raise, in the calling thread.
@@ -117,6 +166,40 @@ std::string printable(std::string_view text) {
   return safe;
 }
 
+void remember_credentials(const std::vector<std::string>& arguments) {
+  std::string_view previous;
+  for (const std::string_view argument : arguments) {
+    const auto is_uri_option = [](std::string_view word) {
+      return word.starts_with("-u") || word.starts_with("--ur");
+    };
+    if (const auto scheme_end = argument.find("://"); scheme_end != argument.npos) {
+      add_secret("://", credentials_of(argument, scheme_end));
+    } else if (const auto at = argument.rfind('@');
+               at != argument.npos && argument.find(':') < at) {
+      // Without a scheme, only the option shows that the argument is meant as a URI.
+      const auto begin = is_uri_option(argument) ? argument.substr(0, at).find('=') + 1 : 0;
+      if (is_uri_option(argument) || is_uri_option(previous))
+        add_secret(argument.substr(0, begin), argument.substr(begin, at - begin));
+    }
+    previous = argument;
+  }
+}
+
+std::string without_credentials(std::string text) {
+  for (std::size_t at = 0; at < text.size(); ++at) {
+    std::size_t size = 0;
+    for (const auto& secret : secrets) {
+      if (!std::string_view{text}.substr(0, at).ends_with(secret.lead)) continue;
+      size = std::max(size, size_of_secret_at(std::string_view{text}.substr(at), secret));
+    }
+    if (size == 0) continue;
+    constexpr std::string_view mask = "***";
+    text.replace(at, size, mask);
+    at += mask.size() - 1;
+  }
+  return text;
+}
+
 std::string error_text(const std::exception& error) {
   const std::string text = error.what(), prefix = "redis_lock: ";
   return text.compare(0, prefix.size(), prefix) == 0 ? text.substr(prefix.size()) : text;
@@ -133,7 +216,8 @@ std::size_t terminal_width(std::string_view text) {
   return width;
 }
 
-void write_stderr(std::string_view text) {
+void write_stderr(std::string_view message) {
+  const auto text = without_credentials(std::string{message});
   const WriteSignalsBlock no_signals;
   struct stat kind {};
   if (text.empty() || ::fstat(STDERR_FILENO, &kind) != 0) return;

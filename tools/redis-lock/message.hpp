@@ -4,6 +4,7 @@
 #include <exception>
 #include <string>
 #include <string_view>
+#include <vector>
 
 namespace redis_lock_command {
 
@@ -12,6 +13,12 @@ namespace redis_lock_command {
 /// UTF-8 become \xhh. A backslash is doubled. Other non-ASCII characters are kept if the locale is
 /// UTF-8, and are escaped otherwise.
 [[nodiscard]] std::string printable(std::string_view text);
+
+/// Records the user names and passwords of the URIs among the program's arguments, wherever they
+/// stand, for without_credentials(). Call it before a thread is started.
+void remember_credentials(const std::vector<std::string>& arguments);
+/// Returns `text` with "***" in place of the credentials that remember_credentials() has recorded.
+[[nodiscard]] std::string without_credentials(std::string text);
 
 /// Returns the error's message without the prefix "redis_lock: ".
 [[nodiscard]] std::string error_text(const std::exception& error);
@@ -22,9 +29,9 @@ namespace redis_lock_command {
 /// Estimates how many terminal columns a result of printable() takes, by counting its characters.
 [[nodiscard]] std::size_t terminal_width(std::string_view printable_text);
 
-/// Writes to the standard error. Never blocks, stops or kills the process: text that a full pipe or
-/// a stopped or closed terminal does not accept is dropped.
-void write_stderr(std::string_view text);
+/// Writes `message` to the standard error, without credentials. Never blocks, stops or kills the
+/// process: text that a full pipe or a stopped or closed terminal does not accept is dropped.
+void write_stderr(std::string_view message);
 /// Writes the line "redis-lock: <text>" to the standard error, without blocking.
 void log_line(std::string_view text);
 
