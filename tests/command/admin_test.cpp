@@ -28,7 +28,10 @@ class OperatorCommand : public CommandTest {
 TEST_F(OperatorCommand, ListsWhatIsHeld) {
   EXPECT_EQ(status_of({"list"}), 0);
   EXPECT_EQ(out(), "");
-  EXPECT_THAT(err(), HasSubstr("no lock is held"));
+  const auto no_lock = "no lock is held on " + server.endpoint().unix_socket;
+  EXPECT_EQ(err(), no_lock + ", without a namespace\n");
+  EXPECT_EQ(status_of({"list"}, server.uri("db=2&namespace=prod")), 0);
+  EXPECT_EQ(err(), no_lock + ", in database 2, in the namespace \"prod\"\n");
   EXPECT_EQ(status_of({"list", "--json"}), 0);
   EXPECT_TRUE(json_is("it == []"));
 
@@ -141,6 +144,9 @@ TEST_F(OperatorCommand, ListsReadersWritersAndPermits) {
   EXPECT_THAT(out(), HasSubstr("\treading\n"));
   EXPECT_EQ(status_of({"show", "--shared", "exports"}), 1);
   EXPECT_EQ(out(), "exports is free\n");
+  EXPECT_THAT(err(), HasSubstr("has holders as a Semaphore: use --semaphore"));
+  EXPECT_EQ(status_of({"show", "prices"}), 1);
+  EXPECT_THAT(err(), HasSubstr("has holders as a SharedLock: use --shared"));
   EXPECT_EQ(status_of({"list", "--key-prefix", "lock:c"}), 0);
   EXPECT_EQ(out(), "");
 }

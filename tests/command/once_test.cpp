@@ -81,7 +81,8 @@ TEST_F(OnceCommand, NamesTheHolderThatRunsIt) {
   ASSERT_TRUE(exists("ready"));
   const auto host = redis_lock::host_and_pid().substr(0, redis_lock::host_and_pid().find(':'));
   EXPECT_EQ(status_of(once({"--wait", "0"}, counting())), 1);
-  EXPECT_THAT(err(), AllOf(StartsWith("redis-lock: \"the-lock\" is held by "), HasSubstr(host)));
+  EXPECT_THAT(err(),
+              AllOf(StartsWith("redis-lock: \"once:the-lock\" is held by "), HasSubstr(host)));
   EXPECT_EQ(status_of(once({"--wait", "50ms", "-E", "9"}, counting())), 9);
   EXPECT_EQ(status_of(once({"-n", "-E", "0"}, counting())), 0);
   EXPECT_EQ(err(), "");
@@ -100,7 +101,7 @@ TEST_F(OnceCommand, SetsTheSameVariablesAsRun) {
 TEST_F(OnceCommand, LostLockStoresNoMarker) {
   const auto script = "redis-cli -s " + server.endpoint().unix_socket + " del " + its_lock;
   EXPECT_EQ(status_of(once({}, script)), 75);
-  EXPECT_THAT(err(), HasSubstr("\"the-lock\" was lost before the command had ended"));
+  EXPECT_THAT(err(), HasSubstr("\"once:the-lock\" was lost before the command had ended"));
   EXPECT_FALSE(redis.exists(marker));
 }
 
@@ -237,6 +238,32 @@ TEST_F(OnceCommand, ShowsAndResetsItsMarker) {
   EXPECT_THAT(out(), HasSubstr("a\\x1b[2J\nleft:      no expiry\n"));
 }
 
+TEST_F(OnceCommand, IsMentionedIfShowOrResetFindsNothing) {
+  const auto uri = server.uri("namespace=prod");
+  const auto expect_hint = [&](const Words& words, const std::string& output,
+                               const std::string& hint) {
+    EXPECT_EQ(status_of(words, uri), 1);
+    EXPECT_EQ(out(), output);
+    EXPECT_EQ(err(), hint.empty() ? "" : "redis-lock: the job \"the-lock\" " + hint + '\n');
+  };
+  redis.command("SET", its_lock, "of another namespace");
+  expect_hint({"show", name}, "the-lock is free\n", "");
+
+  redis.command("SET", "prod:" + its_lock, "somebody");
+  const std::string running = "is running: the lock \"once:the-lock\" is held by somebody";
+  expect_hint({"show", name}, "the-lock is free\n", running);
+  expect_hint({"show", "--json", name}, "null\n", running);
+  expect_hint({"reset", "--yes", name}, "the-lock is free\n", running);
+  expect_hint({"show", "--once", name}, "the-lock has no marker\n", running);
+  expect_hint({"reset", "--once", name}, "the-lock has no marker\n", running);
+  EXPECT_EQ(status_of({"reset", "--yes", "once:" + name}, uri), 0);
+
+  redis.command("SET", "prod:" + marker, "somebody");
+  const std::string done = "has a marker, so `once` skips it: see `show --once the-lock`";
+  expect_hint({"reset", name}, "the-lock is free\n", done);
+  expect_hint({"show", "once:" + name}, "once:the-lock is free\n", done);
+}
+
 TEST_F(OnceCommand, WarnsOfAMarkerThatOutlastsThePeriod) {
   redis.command("SET", marker, "somebody", "PX", 3'600'000);
   EXPECT_EQ(status_of(once({"--every", "1m"}, counting())), 0);
@@ -252,7 +279,7 @@ TEST_F(OnceCommand, WarnsOfAMarkerThatOutlastsThePeriod) {
 TEST_F(OnceCommand, VerboseSaysWhomItWaitsForAndWhyItSkips) {
   redis.command("SET", its_lock, "first");
   EXPECT_EQ(status_of(once({"--verbose", "-n", "-E", "0"}, counting())), 0);
-  EXPECT_EQ(err(), "redis-lock: \"the-lock\" is held by first\n");
+  EXPECT_EQ(err(), "redis-lock: \"once:the-lock\" is held by first\n");
 
   auto waiter = start(once({"--verbose"}, counting()));
   ASSERT_TRUE(gets_waiters());
@@ -263,8 +290,8 @@ TEST_F(OnceCommand, VerboseSaysWhomItWaitsForAndWhyItSkips) {
   redis.command("LPUSH", "lock-signal:" + marker, 1);
   EXPECT_EQ(waiter.exit_code(), 0);
   EXPECT_EQ(err(),
-            "redis-lock: waiting for \"the-lock\", which is held by first\n"
-            "redis-lock: waiting for \"the-lock\", which is held by second\n"
+            "redis-lock: waiting for \"once:the-lock\", which is held by first\n"
+            "redis-lock: waiting for \"once:the-lock\", which is held by second\n"
             "redis-lock: \"the-lock\" is skipped, because it has already run: the marker of "
             "second never expires\n");
 }

@@ -8,12 +8,15 @@
 #include <cstdio>
 #include <iostream>
 #include <optional>
+#include <stdexcept>
 #include <tuple>
 #include <utility>
 #include <vector>
 
 #include <nlohmann/json.hpp>
 #include <redis_lock/cache.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/inspect.hpp>
 #include <redis_lock/lock.hpp>
 #include <redis_lock/semaphore.hpp>
@@ -185,6 +188,63 @@ void throw_if_key_has_wrong_type(const Target& target, const std::string& name, 
   }
 }
 
+/// Returns the marker that `once` has stored for `name`, or nothing if there is none.
+std::optional<Marker> read_marker(const Target& target, const std::string& name) {
+  InspectableOnce once{target.endpoint, name, redis_lock::no_expiry, {}};
+  return once.read_marker(target.endpoint.retry_for);
+}
+
+/// Says on the standard error what else exists under `name`, after `show` or `reset` has found
+/// nothing. Otherwise an operator would take a job that hangs for one that is not running.
+void mention_namesakes(Target target, const std::string& name) {
+  target.endpoint.retry_for = std::chrono::milliseconds::zero();
+  const redis_lock::Client client{target.endpoint};
+  const auto mention = [](const auto& check) {
+    try {
+      check();
+    } catch (const redis_lock::Error&) {      // the user may lack the right to these keys
+    } catch (const std::invalid_argument&) {  // no job can have this name
+    }
+  };
+  const std::string prefix = "once:";
+  std::vector<std::string> jobs{name};
+  if (name.starts_with(prefix)) jobs.push_back(name.substr(prefix.size()));
+  for (const auto& job : jobs) {
+    mention([&] {
+      const auto held = redis_lock::held_lock(client, prefix + job, target.key_prefix);
+      if (!held) return;
+      log_line("the job \"" + printable(job) + "\" is running: the lock \"" +
+               printable(held->name) + "\" is held by " + printable(held->owner));
+    });
+    mention([&] {
+      if (!read_marker(target, job)) return;
+      log_line("the job \"" + printable(job) +
+               "\" has a marker, so `once` skips it: see `show --once " + printable(job) + '`');
+    });
+  }
+  for (const auto kind : {LockKind::permit, LockKind::reading}) {
+    mention([&] {
+      if (redis_lock::holders(client, name, kind).empty()) return;
+      log_line(
+          '"' + printable(name) + "\" has holders as a " +
+          (kind == LockKind::permit ? "Semaphore: use --semaphore" : "SharedLock: use --shared"));
+    });
+  }
+}
+
+/// Returns the server, the database and the namespace of `endpoint`, for a message.
+std::string location_text(const redis_lock::Endpoint& endpoint) {
+  std::string text = endpoint.unix_socket;
+  for (const auto& address : redis_lock::detail::addresses_of(endpoint))
+    text += (text.empty() ? "" : ",") + redis_lock::detail::text_of(address);
+  if (endpoint.sentinel)
+    text = "the master \"" + endpoint.sentinel->master_name + "\" of the sentinels " + text;
+  if (endpoint.database != 0) text += ", in database " + std::to_string(endpoint.database);
+  const auto& name = endpoint.key_namespace;
+  return printable(text +
+                   (name.empty() ? ", without a namespace" : ", in the namespace \"" + name + '"'));
+}
+
 /// Shows all holders of a SharedLock or a Semaphore.
 int show_holders(const Target& target, const std::string& name, const OutputOptions& output,
                  LockKind kind) {
@@ -202,6 +262,7 @@ int show_holders(const Target& target, const std::string& name, const OutputOpti
     for (const auto& holder : held) rows.push_back(formatter.row(holder));
     print_rows(std::move(rows));
   }
+  if (held.empty()) mention_namesakes(target, name);
   return held.empty() ? Status::negative_result : Status::success;
 }
 
@@ -216,15 +277,10 @@ int reset_holders(const Target& target, const std::string& name, bool yes, LockK
                               ? redis_lock::Semaphore{target.endpoint, name, 1, options}.reset()
                               : redis_lock::SharedLock{target.endpoint, name, options}.reset();
     std::cout << name_text(name) << (was_held ? " was freed\n" : " is free\n");
+    if (!was_held) mention_namesakes(target, name);
     return was_held ? Status::success : Status::negative_result;
   };
   return held == 0 ? free() : run_if_confirmed(yes, question, free);
-}
-
-/// Returns the marker that `once` has stored for `name`, or nothing if there is none.
-std::optional<Marker> read_marker(const Target& target, const std::string& name) {
-  InspectableOnce once{target.endpoint, name, redis_lock::no_expiry, {}};
-  return once.read_marker(target.endpoint.retry_for);
 }
 
 }  // namespace
@@ -241,7 +297,7 @@ int list_locks(const Target& target, const OutputOptions& output) {
       std::cout << std::exchange(separator, ",\n") << json_text(formatter.json(lock), -1);
     std::cout << (held.empty() ? "[]\n" : "\n]\n");
   } else if (held.empty()) {
-    write_stderr("no lock is held\n");
+    write_stderr("no lock is held on " + location_text(target.endpoint) + '\n');
   } else {
     std::vector<Row> rows{formatter.titles()};
     for (const auto& lock : held) rows.push_back(formatter.row(lock));
@@ -261,6 +317,7 @@ int show_lock(const Target& target, const std::string& name, const OutputOptions
     } else {
       std::cout << name_text(name) << " is free\n";
     }
+    mention_namesakes(target, name);
     return Status::negative_result;
   }
   LockFormatter formatter{target, output};
@@ -280,6 +337,7 @@ int reset_lock(const Target& target, const std::string& name, bool yes, LockKind
   const auto owner = lock.owner();
   if (!owner) {
     std::cout << name_text(name) << " is free\n";
+    mention_namesakes(target, name);
     return Status::negative_result;
   }
   const auto question =
@@ -301,6 +359,7 @@ int show_marker(const Target& target, const std::string& name, const OutputOptio
   const auto marker = read_marker(target, name);
   if (!marker) {
     std::cout << (output.json ? "null" : name_text(name) + " has no marker") << '\n';
+    mention_namesakes(target, name);
     return Status::negative_result;
   }
   if (output.json) {
@@ -318,6 +377,7 @@ int show_marker(const Target& target, const std::string& name, const OutputOptio
 int reset_marker(const Target& target, const std::string& name, bool yes) {
   const auto report = [&](bool was_removed) {
     std::cout << name_text(name) << (was_removed ? " may run again\n" : " has no marker\n");
+    if (!was_removed) mention_namesakes(target, name);
     return was_removed ? Status::success : Status::negative_result;
   };
   const auto marker = read_marker(target, name);

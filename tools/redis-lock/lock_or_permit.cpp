@@ -172,8 +172,7 @@ redis_lock::Client impatient_client(redis_lock::Endpoint endpoint) {
 std::vector<redis_lock::HeldLock> read_holders(const redis_lock::Client& client,
                                                const Target& target, const RunOptions& run) {
   if (run.slots > 0) return redis_lock::holders(client, run.name, redis_lock::LockKind::permit);
-  const auto held =
-      redis_lock::held_lock(client, (run.once_period ? "once:" : "") + run.name, target.key_prefix);
+  const auto held = redis_lock::held_lock(client, run.lock_name(), target.key_prefix);
   return held ? std::vector{*held} : std::vector<redis_lock::HeldLock>{};
 }
 
@@ -190,7 +189,7 @@ class HolderLog {
     std::string ids;
     for (const auto& each : holders) ids += (ids.empty() ? "" : ", ") + printable(each.owner);
     if (std::exchange(printed_ids_, ids) == ids) return;
-    log_line("waiting for \"" + printable(run_.name) + "\", which is held by " + ids);
+    log_line("waiting for \"" + printable(run_.lock_name()) + "\", which is held by " + ids);
   } catch (const Error&) {  // the wait itself reports an outage
   }
 
@@ -214,7 +213,7 @@ std::string busy_text(const Target& target, const RunOptions& run) try {
 ExitResult report_conflict(const Target& target, const RunOptions& run) {
   // If the user has chosen status 0 for a conflict, print nothing, because cron would send a mail.
   if (run.verbose || (!run.no_wait && run.conflict_status != Status::success))
-    log_line('"' + printable(run.name) + '"' + busy_text(target, run));
+    log_line('"' + printable(run.lock_name()) + '"' + busy_text(target, run));
   return {run.conflict_status};
 }
 

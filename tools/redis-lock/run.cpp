@@ -123,7 +123,7 @@ class Supervisor {
     if (!is_lost && Clock::now() < termination_time()) return;
     phase_ = Phase::terminating;
     guardian_.terminate_command(is_lost ? Clock::now() + run_.grace : lockable_.expires_at());
-    log_line("the lock \"" + printable(run_.name) + "\" " +
+    log_line("the lock \"" + printable(run_.lock_name()) + "\" " +
              (is_lost ? "was lost: ending the command" : "cannot be renewed: ending the command"));
   }
 
@@ -293,13 +293,14 @@ ExitResult run(const Target& target, const RunOptions& run) {
   const bool has_marker_failed = not_marked && not_marked->code() != errc::lease_lost;
   if (!has_marker_failed && (lost || was_terminated_for_loss || error == errc::lease_lost)) {
     if (!was_terminated_for_loss)
-      log_line("the lock \"" + printable(run.name) + "\" was lost before the command had ended");
+      log_line("the lock \"" + printable(run.lock_name()) +
+               "\" was lost before the command had ended");
     return {Status::lock_lost};
   }
   // The command did all its work under the lock, so its exit status stands even if the release
   // fails.
   if (error && error != errc::lease_lost) {
-    log_line('"' + printable(run.name) +
+    log_line('"' + printable(run.lock_name()) +
              "\" could not be freed, its lease will end: " + printable(error.message()));
   }
   if (not_marked) {

@@ -40,6 +40,9 @@ struct RunOptions {
   bool single_child = false;
   /// If true, reports on the standard error whom it waits for, and why it skips the command.
   bool verbose = false;
+
+  /// Returns the name under which `list`, `show` and `reset` know the lock.
+  [[nodiscard]] std::string lock_name() const { return once_period ? "once:" + name : name; }
 };
 
 /// How `redis-lock run` and `once` must exit. If `signal` is not 0, it has ended the command or the
