@@ -239,18 +239,25 @@ TEST_F(OperatorCommand, ResetsNothingWithoutAnAnswer) {
   EXPECT_EQ(status_of({"reset", name}), 64);
   EXPECT_THAT(err(), HasSubstr("--yes"));
   EXPECT_EQ(status_of({"reset", "--all"}), 64);
-  for (const std::string answer : {"n\n", "\n", "\x04"}) {
+  for (const std::string answer : {"n\n", "\n", "\x04", "yesterday\n"}) {
     auto terminal = on_terminal({"reset", name});
     ASSERT_TRUE(terminal.shows("Free \"the-lock\", which somebody holds? [y/N]"));
     terminal.type(answer);
     EXPECT_EQ(terminal.exit_code(), 1);
+    EXPECT_TRUE(terminal.shows("nothing was freed"));
     EXPECT_FALSE(is_free());
   }
-  auto terminal = on_terminal({"reset", name});
-  ASSERT_TRUE(terminal.shows("[y/N]"));
-  terminal.type("y\n");
-  EXPECT_EQ(terminal.exit_code(), 0);
-  EXPECT_TRUE(is_free());
+}
+
+TEST_F(OperatorCommand, ResetsAfterAYesInAnyLetterCase) {
+  for (const std::string answer : {"y\n", "Y\n", "Yes\n", " YES \n"}) {
+    held_by_somebody();
+    auto terminal = on_terminal({"reset", name});
+    ASSERT_TRUE(terminal.shows("[y/N]"));
+    terminal.type(answer);
+    EXPECT_EQ(terminal.exit_code(), 0) << answer;
+    ASSERT_TRUE(is_free());
+  }
   EXPECT_EQ(status_of({"reset", "--yes", name}), 1);
 }
 

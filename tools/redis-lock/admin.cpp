@@ -1,9 +1,11 @@
 #include "admin.hpp"
 
+#include <strings.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <array>
+#include <cctype>
 #include <chrono>
 #include <cstdio>
 #include <iostream>
@@ -157,7 +159,8 @@ std::optional<bool> ask_user(const std::string& question) {
   write_stderr(question + " [y/N] ");
   std::string answer;
   std::getline(std::cin, answer);
-  return answer == "y" || answer == "Y" || answer == "yes";
+  std::erase_if(answer, [](unsigned char c) { return std::isspace(c) != 0; });
+  return ::strcasecmp(answer.c_str(), "y") == 0 || ::strcasecmp(answer.c_str(), "yes") == 0;
 }
 
 /// Calls `free` if `yes` is true or the user confirms `question`. Returns the exit status.
@@ -166,7 +169,10 @@ int run_if_confirmed(bool yes, const std::string& question, const Free& free) {
   if (!yes) {
     const auto answer = ask_user(question);
     if (!answer) return Status::usage;
-    if (!*answer) return Status::negative_result;
+    if (!*answer) {
+      log_line("the answer was not \"yes\", so nothing was freed");
+      return Status::negative_result;
+    }
   }
   return free();
 }
