@@ -151,6 +151,23 @@ TEST_F(OperatorCommand, ListsReadersWritersAndPermits) {
   EXPECT_EQ(out(), "");
 }
 
+TEST_F(OperatorCommand, ShowsWhatIsFreeToAUserWhoMayOnlyRead) {
+  redis.command("ACL", "SETUSER", "viewer", "on", ">pw", "~lock:*", "~shared-lock*",
+                "~semaphore:e*", "+scan", "+get", "+pttl", "+zrange", "+time");
+  const auto uri = "unix://viewer:pw@" + server.endpoint().unix_socket;
+  for (const Words& words : {Words{"show", "exports"},
+                             {"show", "--shared", "exports"},
+                             {"show", "--semaphore", "exports"}}) {
+    EXPECT_EQ(status_of(words, uri), 1);
+    EXPECT_EQ(out() + err(), "exports is free\n");
+  }
+  EXPECT_EQ(status_of({"show", "--semaphore", "forbidden"}, uri), 69);
+  EXPECT_THAT(err(), HasSubstr("NOPERM"));
+  redis.command("SET", "semaphore:exports", "a string");
+  EXPECT_EQ(status_of({"show", "--semaphore", "exports"}, uri), 69);
+  EXPECT_THAT(err(), HasSubstr("WRONGTYPE"));
+}
+
 TEST_F(OperatorCommand, CountsWaitersOverUnixSockets) {
   held_by_somebody();
   Client client{server.uri()};

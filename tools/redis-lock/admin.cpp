@@ -184,11 +184,32 @@ void print_rows(std::vector<Row> rows) {
   for (const auto& row : rows) print_tab_separated(row);
 }
 
-/// Throws Error if the key of the SharedLock or Semaphore holds a value of another type.
+/// A Semaphore whose key can be checked with the rights of an operator who may only read.
+class InspectableSemaphore : public redis_lock::Semaphore {
+ public:
+  using Semaphore::Semaphore;
+
+  /// Throws Error if Redis refuses to read the key as a sorted set.
+  void throw_if_unreadable() {
+    namespace detail = redis_lock::detail;
+    auto& client = state().backend().client();
+    const auto key =
+        detail::routable_keys(client.endpoint(), name(), {}, detail::Keys::Kind::permit).lock;
+    const auto read = [&](detail::Connection& connection) {
+      detail::Commands commands;
+      detail::expect_no_error(connection.exchange(commands.add({"ZRANGE", key, "0", "0"})).front());
+      return true;
+    };
+    (void)client.run_operation("holders", name(), client.default_limits(client.slot_of(key)), read);
+  }
+};
+
+/// Throws Error if the key of the SharedLock or Semaphore holds a value of another type, or if the
+/// user may not read it. redis_lock::holders() reports no holders in both cases.
 void throw_if_key_has_wrong_type(const Target& target, const std::string& name, LockKind kind) {
   const auto options = redis_lock::Options::without_renewal();
   if (kind == LockKind::permit) {
-    (void)redis_lock::Semaphore{target.endpoint, name, 1, options}.available();
+    InspectableSemaphore{target.endpoint, name, 1, options}.throw_if_unreadable();
   } else {
     (void)redis_lock::SharedLock{target.endpoint, name, options}.owner();
   }
