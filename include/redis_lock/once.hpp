@@ -58,8 +58,8 @@ namespace redis_lock {
 /// - `name` is empty, or `period` is not positive;
 /// - Options::min_hold is set;
 /// - with these prefixes, the key of the marker could collide with a key of a call_once() lock;
-/// - on a cluster, the marker and the lock would be in different slots, because `name` has a '}'
-///   but no hash tag, or Options::key_prefix has a hash tag.
+/// - on a cluster, the marker and the lock would be in different slots, because Options::key_prefix
+///   has a hash tag, or because `name` has a '}' but no hash tag and there is no namespace.
 template <class F>
 bool call_once(Client client, const std::string& name, std::chrono::milliseconds period, F&& f,
                Options options = {}) {
