@@ -285,7 +285,8 @@ int dispatch(int argc, char** argv) {
   add_run_options(once_command, run);
   once_command.footer(
       "--key-prefix does not cover the marker, the key once:NAME that records a success. To keep\n"
-      "environments apart, put ?namespace=... into the URI.\n\n" +
+      "environments apart, set the URI's parameter namespace, as in "
+      "redis://host?namespace=prod.\n\n" +
       run_command.get_footer());
   add_server_options(once_command, target, source);
 
