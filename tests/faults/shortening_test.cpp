@@ -67,7 +67,48 @@ TEST_P(ShorteningExtension, CostsNothingIfRedisRefusesIt) {
   });
 }
 
+TEST_P(ShorteningExtension, IsRetriedWhileRedisRefusesIt) {
+  LockActor user{role, servers.clients("retry_for=1m"), name, leased_for(1h)};
+  user.acquire();
+  servers.command("CONFIG", "SET", "min-replicas-to-write", 1);
+  auto extension = std::async(std::launch::async, [&] { user.extend(10min); });
+  // The nodes of a QuorumLock have reached their longest back-off by then.
+  EXPECT_EQ(extension.wait_for(role == Role::quorum ? 3s : 200ms), std::future_status::timeout);
+  servers.command("CONFIG", "SET", "min-replicas-to-write", 0);
+  EXPECT_NO_THROW(extension.get());
+}
+
 using ShortenedLease = OnOwnServer;
+
+TEST_F(ShortenedLease, IsNotInDoubtBecauseAnIdleConnectionWasClosed) {
+  Lock lock{server.uri("command_timeout=1m"), name, leased_for(1h)};
+  lock.lock();
+  servers.kill_connections();
+  lock.extend(1min);
+  lock.extend(1h);
+  EXPECT_GT(lock.expires_at(), steady_clock::now() + 50min);
+}
+
+TEST_F(ShortenedLease, EndsTheRetriesOfItsExtension) {
+  Proxy proxy{server.endpoint()};
+  Lock lock{proxy.uri("retry_for=1m"), name, leased_for(1h)};
+  lock.lock();
+  lock.extend();
+  proxy.refuse_connections();
+  proxy.inject("EVALSHA", Fault::lose_request);
+  const Stopwatch watch;
+  EXPECT_TRUE(error_of([&] { lock.extend(100ms); }));
+  EXPECT_LT(watch.elapsed(), 30s);
+}
+
+TEST_F(ShortenedLease, OfAPermitIsAssumedIfTheAclStopsItsScriptHalfway) {
+  redis.command("ACL", "SETUSER", "holder", "on", ">secret", "~*", "+@all");
+  Semaphore permit{server.uri_as("holder:secret", "command_timeout=1m"), name, 1, leased_for(1h)};
+  permit.lock();
+  redis.command("ACL", "SETUSER", "holder", "-pexpireat");
+  EXPECT_EQ(error_of([&] { permit.extend(1min); }), errc::server_error);
+  EXPECT_LT(permit.expires_at(), steady_clock::now() + 1min);
+}
 
 TEST_F(ShortenedLease, StaysLostAfterALateRefusal) {
   Proxy proxy{server.endpoint()};

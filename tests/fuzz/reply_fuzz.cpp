@@ -157,7 +157,7 @@ void ask(ScriptedServer& server, std::string_view) {
     attempt([&] { (void)scan(connection, "lock:", "0"); });
     attempt([&] {
       const auto reply = evaluate(connection, extend_call(keys, id, "1000"));
-      (void)refuses_extension(reply);
+      (void)refuses_extension(reply, keys);
       (void)script_result_of(reply);
     });
     attempt([&] { (void)owner(connection, keys.lock); });

@@ -97,6 +97,17 @@ TEST_F(FakeLocks, LossIsReportedInEveryWay) {
   EXPECT_TRUE(other->owns_lock());
 }
 
+TEST_F(FakeLocks, KeepTheReasonOfALossBesideAThreadThatWatches) {
+  for (int i = 0; i < 300; ++i) {
+    lock->lock();
+    std::thread loses{[&] { lock->lose(LossReason::taken); }};
+    while (lock->owns_lock()) std::this_thread::yield();
+    loses.join();
+    ASSERT_EQ(lock->loss_reason(), LossReason::taken);
+    lock->unlock();
+  }
+}
+
 TEST_F(FakeLocks, CallbackOfALossMayDestroyTheLock) {
   std::unique_ptr<FakeLock> mine;
   Options options;

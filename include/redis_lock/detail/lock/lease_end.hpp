@@ -87,7 +87,8 @@ class LeaseEnd : Pinned {
 
   void publish(const Guarantee& guarantee) noexcept {
     current_ = guarantee;
-    // After a long extension, a longer warning could come before the next renewal is due.
+    // Renewals are timed by the full lease. So the warning must not grow with a longer extension,
+    // or the loss would be reported before the next renewal is due.
     const auto warning =
         std::min(std::min(guarantee.lease, certain_full_lease_) / 10, milliseconds{100});
     certain_until_ = guarantee.until;

@@ -116,12 +116,14 @@ inline void add_silent_release(Commands& commands, const Keys& keys, std::string
   return {keys.uses_sorted_set() ? &set_extend_script : &extend_script, {keys.lock}, {id, expire}};
 }
 
-/// Returns whether `reply` proves that an extension has not changed the lease. An unknown error
-/// does not: a proxy may report its own timeout for a command that Redis still runs.
-[[nodiscard]] inline bool refuses_extension(const Reply& reply) {
+/// Returns whether `reply` proves that an extension of `keys` has not changed the lease. An unknown
+/// error does not: a proxy may report its own timeout for a command that Redis still runs.
+[[nodiscard]] inline bool refuses_extension(const Reply& reply, const Keys& keys) {
   if (!reply.is_error()) return enum_of(reply, ScriptResult::gone) == ScriptResult::not_expirable;
+  // The script for a set runs further commands after it has set the lease. The ACL may deny those.
+  if (is_acl_error(reply)) return reply.is_error("NOPERM") || !keys.uses_sorted_set();
   return classify_error(reply.text) != ErrorClass::final || is_write_suspension(reply.text) ||
-         is_acl_error(reply) || is_about_missing_scripts(reply);
+         is_about_missing_scripts(reply);
 }
 
 /// Returns the script call that frees everything that is held under these keys, and wakes waiters.

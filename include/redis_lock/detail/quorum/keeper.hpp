@@ -148,13 +148,13 @@ class QuorumKeeper final : public Loop::Job {
     }
     try {
       while (!extension_result(quorum)) {
-        // Wait before judging the nodes: until the next step, their failures are those of an
-        // earlier extension.
+        // Wait first, so that advance() sends this extension. Otherwise the failures of an earlier
+        // extension would make this one give up unsent.
         step_finished_.wait_until(guard, clamp_for_wait(lease->owned_until()));
         if (extension_result(quorum)) break;
         if (quorum.majority_needs_failed_nodes())
           channels_->throw_unless_worth_retrying(lease.get(), end);
-        if (Time::clock::now() >= lease->owned_until())
+        if (quorum.is_idle() || Time::clock::now() >= lease->owned_until())
           throw channels_->no_majority_failure(lease.get());
       }
     } catch (...) {
@@ -214,8 +214,8 @@ class QuorumKeeper final : public Loop::Job {
     const auto now = Time::clock::now();
     if (!lease->deferred_unlock_report) {
       const auto due = channels_->queue_due_requests(lease, now);
-      // The queued requests are not sent yet, so a shorter lease is published before Redis has it.
-      // A lock that has already expired stays lost.
+      // Update the holder's time now, before advance() sends the queued requests, because they may
+      // shorten the lease. A lock that has already expired stays lost.
       const auto* const end = lease->quorum.rule().majority_lease_end();
       if (end && lease->owned()) lease->end.follow(*end);
       return lease->quorum.is_idle() ? std::nullopt : std::optional{due};

@@ -167,9 +167,8 @@ class MajorityRule {
     const auto count = std::count_if(keys_.begin(), keys_.end(), predicate);
     return static_cast<std::size_t>(count) >= majority_of(keys_.size());
   }
-  /// Returns the key with the latest `time` that a majority of the nodes reaches, among the keys
-  /// that count. With five nodes, that is the key with the third latest time. Returns null if fewer
-  /// than a majority of the keys count.
+  /// Ranks the keys that count by `time`, latest first, and returns the key that completes a
+  /// majority: the third of five nodes. Returns null if fewer than a majority of the keys count.
   [[nodiscard]] const NodeKey* latest_reached_by_majority(Time (NodeKey::*time)() const) const {
     const NodeKey* latest = nullptr;
     for (const auto& key : keys_) {

@@ -429,7 +429,8 @@ class NodeChannel {
     } catch (const Failure& refusal) {
       failure = refusal;
       consecutive_failures_ = 2;  // a retry would get the same error
-      const bool is_refusal = done.kind != RequestKind::extend || refuses_extension(replies_[0]);
+      const bool is_refusal =
+          done.kind != RequestKind::extend || refuses_extension(replies_[0], *done.lease->keys);
       if (done.is_result_wanted)
         done.lease->quorum.on_failure(node_index_, done.request, is_refusal, now);
     }

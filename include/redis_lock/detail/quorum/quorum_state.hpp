@@ -160,8 +160,9 @@ class QuorumState : Pinned {
       node.reachability = Reachability::down;
     node.backoff = next_backoff(node);
     // Retry a node that keeps refusing only with each renewal, because the process may hold
-    // thousands of locks.
-    const bool rests = phase_ == Phase::held && is_refusal && node.backoff == NodeView::max_backoff;
+    // thousands of locks. The exception is a node without which an extension has no majority.
+    const bool rests = phase_ == Phase::held && is_refusal &&
+                       node.backoff == NodeView::max_backoff && !majority_needs_failed_nodes();
     node.retry_at = rests ? requested_lease_end_ : now + node.backoff;
   }
 
