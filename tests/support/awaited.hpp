@@ -12,12 +12,13 @@
 
 namespace redis_lock_test {
 
-/// Acquires a lock without a thread: by a callback, whose call this waits for. Returns false at the limit, or if it was
-/// cancelled. Throws what the callback is given.
-template <class L, class Rep, class Period>
-[[nodiscard]] bool acquire_by_callback(
-    L& lock, const std::chrono::duration<Rep, Period>& limit,
-    std::chrono::milliseconds cancelled_after = std::chrono::hours{24}) {
+/// Acquires a lock with async_lock_for(), and waits for the callback. Returns false at the limit, or
+/// if the wait was cancelled. Throws the error that the callback is given. `should_cancel` is called
+/// once with the future of the result, may wait for it, and returns whether to cancel the wait.
+template <class L, class Rep, class Period, class ShouldCancel>
+[[nodiscard]] bool acquire_by_callback_unless(L& lock,
+                                              const std::chrono::duration<Rep, Period>& limit,
+                                              const ShouldCancel& should_cancel) {
   const auto given = std::make_shared<std::promise<bool>>();
   auto acquired = given->get_future();
   const auto waiting = redis_lock::async_lock_for(
@@ -31,8 +32,18 @@ template <class L, class Rep, class Period>
         }
         given->set_value(guard.release() != nullptr);
       });
-  if (acquired.wait_for(cancelled_after) == std::future_status::timeout) waiting.cancel();
+  if (should_cancel(acquired)) waiting.cancel();
   return acquired.get();
+}
+
+/// Acquires a lock like acquire_by_callback_unless(), and cancels the wait after `cancelled_after`.
+template <class L, class Rep, class Period>
+[[nodiscard]] bool acquire_by_callback(
+    L& lock, const std::chrono::duration<Rep, Period>& limit,
+    std::chrono::milliseconds cancelled_after = std::chrono::hours{24}) {
+  return acquire_by_callback_unless(lock, limit, [&](const std::future<bool>& acquired) {
+    return acquired.wait_for(cancelled_after) == std::future_status::timeout;
+  });
 }
 
 /// A lock that is only acquired so.

@@ -125,7 +125,10 @@ class ClusterFleet final : public Members {
    public:
     /// Source and target know of it, and no key has moved: the half-migrated state.
     Migration(ClusterFleet& fleet, int slot, Index to)
-        : fleet_(fleet), slot_(slot), from_(fleet.owner_of(slot)), to_(to) {
+        : Migration(fleet, slot, fleet.owner_of(slot), to) {}
+    /// Begins a migration from the master `from`, which saves asking all masters for the owner.
+    Migration(ClusterFleet& fleet, int slot, Index from, Index to)
+        : fleet_(fleet), slot_(slot), from_(from), to_(to) {
       fleet.set_slot(to_, slot_, "IMPORTING", from_);
       fleet.set_slot(from_, slot_, "MIGRATING", to_);
     }

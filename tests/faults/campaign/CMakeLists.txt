@@ -1,8 +1,8 @@
-# The fault campaign: worker processes, a nemesis that does harm to them, to their connections and to their
-# server, a history of every operation, and a checker that reads it. run.sh is the long run.
+# The fault campaign. Worker processes contend for locks, a fault injector (the nemesis) disturbs them and their
+# servers, and a checker reads the history of all operations. run.sh starts a long run.
 
 add_library(redis_lock_campaign_checker OBJECT checker.cpp check_exclusion.cpp check_tokens.cpp check_updates.cpp
-  check_waits.cpp check_left_behind.cpp timeline.cpp)
+  check_waits.cpp check_left_behind.cpp check_jobs.cpp check_resources.cpp timeline.cpp)
 set_target_properties(redis_lock_campaign_checker PROPERTIES UNITY_BUILD ON
   CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_campaign_checker PRIVATE redis_lock_warnings)
@@ -10,7 +10,7 @@ redis_lock_test(redis_lock_campaign_checker_test
   FRAMEWORK gtest LABEL faults UNITY
   SOURCES checker_test.cpp history_test.cpp $<TARGET_OBJECTS:redis_lock_campaign_checker>)
 
-# One preset is enough for what takes minutes; the target can be built wherever this folder is.
+# The runs take minutes, so only a Release build has them as tests. Other builds can still build the targets.
 if(CMAKE_BUILD_TYPE STREQUAL "Release")
   set(run_campaign TRUE)
   set(optional "")
@@ -19,7 +19,7 @@ else()
   set(optional EXCLUDE_FROM_ALL)
 endif()
 
-# Preloaded into processes that know nothing of sanitizers.
+# This library is preloaded into redis-server, which has no sanitizer runtime.
 add_library(redis_lock_wall_clock MODULE ${optional} wall_clock.cpp)
 set_target_properties(redis_lock_wall_clock PROPERTIES
   CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
@@ -27,7 +27,7 @@ target_link_libraries(redis_lock_wall_clock PRIVATE redis_lock_warnings)
 target_compile_options(redis_lock_wall_clock PRIVATE -fno-sanitize=all)
 target_link_options(redis_lock_wall_clock PRIVATE -fno-sanitize=all)
 
-# Both campaigns share all but main(), and the definitions of the library that they link.
+# The two programs differ only in campaign.cpp, and in the compiled library that they link.
 add_library(redis_lock_campaign_parts OBJECT ${optional} worker.cpp servers.cpp)
 set_target_properties(redis_lock_campaign_parts PROPERTIES UNITY_BUILD ON
   CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
@@ -47,9 +47,9 @@ endfunction()
 
 redis_lock_campaign(campaign redis_lock::compiled)
 
-# The checker must find these faults: readers do not look at the gate, and there is one permit too many. They are written
-# over the scripts in the compiled library, at the same length. The digests stay as they are: no server knows them, and it
-# gets the text.
+# The checker must find two deliberate mistakes: readers ignore the writer gate, and a Semaphore grants one permit too
+# many. sed writes them over the scripts in a copy of the compiled library, with texts of the same length. The digests
+# do not change. No server knows these digests, so the library always sends the changed texts.
 set(faulty_library ${CMAKE_CURRENT_BINARY_DIR}/libredis_lock_faulty.a)
 add_custom_command(OUTPUT ${faulty_library} DEPENDS redis_lock_compiled VERBATIM
   COMMAND ${CMAKE_COMMAND} -E copy $<TARGET_FILE:redis_lock_compiled> ${faulty_library}

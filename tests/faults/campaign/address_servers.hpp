@@ -9,16 +9,18 @@
 
 namespace redis_lock_test::campaign {
 
-/// A primary and its replica behind one address, as with HAProxy or a Kubernetes Service. After a
-/// failover the address leads new connections to the new primary. Open connections stay with the
-/// old one, which serves its stale data until it has synchronised.
+/// A master and its replica behind one address, as with HAProxy or a Kubernetes Service. After a
+/// failover, the address leads new connections to the new master. Open connections stay with the
+/// old master, which serves its stale data until it has synchronised.
 class AddressServers final : public Server, private Members {
  public:
-  AddressServers()
-      : Server({{"manual-failover", "master-stop", "master-kill", "client-kill", "script-flush"},
+  explicit AddressServers(const Setup& setup)
+      : Server(setup,
+               {{"manual-failover", "master-stop", "master-kill", "client-kill", "script-flush"},
                 {"manual-failover", "master-stop"},
-                "manual-failover"}),
-        Members("") {
+                "manual-failover",
+                {"master-stop", "client-kill"}}),
+        Members(setup.password) {
     members_.push_back(new_member({}));
     members_.push_back(new_member({"--replicaof", primary().host(), port_of(primary())}));
     await_stability();
@@ -27,16 +29,17 @@ class AddressServers final : public Server, private Members {
     address_.emplace(endpoint_of(primary()), Transport::tcp);
   }
 
-  [[nodiscard]] std::string uri(Link) const override { return address_->uri(); }
+  [[nodiscard]] Time watched_until() const override { return replication_->watched_until(); }
   [[nodiscard]] Redis& redis(const std::string&) override { return primary().redis(); }
   [[nodiscard]] bool is_well() override { return replication_->is_well() && is_stable(); }
 
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {
-    const auto& [kind, name, ledgers, dice] = occasion;
+    const auto& [kind, name, ledgers, dice, board] = occasion;
     if (!is_well()) return std::nullopt;
     auto& old = primary();
     if (kind == "client-kill") return client_kill(old.redis(), dice);
     if (kind == "script-flush") return script_flush(old.redis());
+    if (is_refusal(kind)) return refuse_writes(old.redis(), kind, dice);
     Harm harm{the_servers, "*", [this, &old, what = kind] {
                 if (what == "master-stop") old.freeze();
                 if (what == "master-kill") old.kill();
@@ -61,12 +64,18 @@ class AddressServers final : public Server, private Members {
   }
 
  private:
+  [[nodiscard]] std::vector<std::string> plain_uris(Link) const override {
+    return {address_->uri()};
+  }
+
   [[nodiscard]] Member& primary() { return member(primary_); }
   [[nodiscard]] static std::string port_of(const Member& server) {
     return std::to_string(server.port());
   }
-  [[nodiscard]] static redis_lock::Endpoint endpoint_of(const Member& server) {
-    return redis_lock::Endpoint::parse("redis://" + server.address());
+  [[nodiscard]] redis_lock::Endpoint endpoint_of(const Member& server) const {
+    auto endpoint = redis_lock::Endpoint::parse("redis://" + server.address());
+    endpoint.password = setup().password;
+    return endpoint;
   }
 
   void promote() {

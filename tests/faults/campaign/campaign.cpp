@@ -1,18 +1,32 @@
-// Processes and threads contend for a few locks while a nemesis does harm to them, their network and
-// their server; then a checker reads what each of them wrote down.
-//   campaign [--servers one|address|sentinel|cluster|quorum] [--delay MS [--near first]] [--seconds N] [--seed S] [--keep FOLDER]
-//   campaign [--servers …] [--delay MS] --check FOLDER     looks once more at a history that was kept
-// With --delay, the servers are a round trip of MS milliseconds away from their clients, and from each other. With --near, the
-// first that the URI names is near to all.
-// Built with faults in the protocol (CMakeLists.txt), it is right if the checker finds them.
+// The fault campaign. Worker processes contend for locks while faults are injected into them, their
+// network and their servers. The checker then reads the history that all of them have written.
+//
+//   campaign [OPTION VALUE]...
+//
+//   --servers LAYOUT  one (the default), address, sentinel, cluster or quorum
+//   --seconds N       how long faults are injected; the run ends earlier at a violation
+//   --seed S          selects the faults and the Setup of the servers; random by default
+//   --load PERCENT    the share of the time in which the hot locks are used, 100 by default;
+//                     a small share saves CPU time, so that several runs fit on one machine
+//   --delay MS        the round trip between all servers and clients; needs root
+//   --near first      exempts the first server of the URI from that delay
+//   --keep FOLDER     keeps the history there, even if it has no violation
+//   --check FOLDER    checks a kept history, and runs nothing; give --servers and --delay again
+//
+// Exits with 0 if there is no violation, with 1 if there is one, and with 2 if the run has failed.
+// The program faulty_campaign has deliberate mistakes in its scripts, and exits with 0 if the
+// checker finds them.
 
 #include <atomic>
 #include <csignal>
 #include <functional>
+#include <future>
 #include <iomanip>
 #include <iostream>
 #include <map>
 #include <random>
+
+#include <redis_lock/detail/protocol/slot_map.hpp>
 
 #include "checker.hpp"
 #include "distance.hpp"
@@ -34,8 +48,9 @@ struct Arguments {
   milliseconds round_trip{0};
   bool is_first_near = false;
   std::uint64_t seed = std::random_device{}();
-  std::string keep;   ///< where the history stays; empty: nowhere, unless something was found
-  std::string check;  ///< a history to check; empty: make one
+  unsigned load = 100;
+  std::string keep;   ///< The folder for the history. If empty, a temporary folder is used.
+  std::string check;  ///< The folder of a history to check. If empty, the campaign runs.
 };
 
 Arguments read(int argc, char** argv) {
@@ -47,6 +62,7 @@ Arguments read(int argc, char** argv) {
       {"--near", [&](Value value) { arguments.is_first_near = value == "first"; }},
       {"--seconds", [&](Value value) { arguments.time = std::chrono::seconds{std::stoul(value)}; }},
       {"--seed", [&](Value value) { arguments.seed = std::stoull(value); }},
+      {"--load", [&](Value value) { arguments.load = static_cast<unsigned>(std::stoul(value)); }},
       {"--keep", [&](Value value) { arguments.keep = value; }},
       {"--check", [&](Value value) { arguments.check = value; }}};
   for (int i = 1; i < argc; i += 2) {
@@ -55,13 +71,15 @@ Arguments read(int argc, char** argv) {
       throw std::invalid_argument(std::string{argv[i]} + ": see the top of campaign.cpp");
     option->second(argv[i + 1]);
   }
+  if (arguments.load < 1 || arguments.load > 100)
+    throw std::invalid_argument("--load must be from 1 to 100");
   return arguments;
 }
 
-/// Of the server that is near; 0: all are as far.
+/// The port of the server that --near exempts from the delay, or 0 if there is none.
 std::atomic<int> near_port{0};
 
-/// Whether a TCP packet of IPv4 goes to the near server, or comes from there.
+/// Returns whether an IPv4 packet with TCP goes to the near server, or comes from that server.
 bool is_near(const std::string& packet) {
   const auto port_at = [&](std::size_t index) {
     return static_cast<unsigned char>(packet[index]) * 256 +
@@ -72,35 +90,99 @@ bool is_near(const std::string& packet) {
          (port_at(header) == near_port || port_at(header + 2) == near_port);
 }
 
-/// For the Endpoints of the workers, and for the checker.
+/// Returns the timeouts of the workers' Endpoints, and the bounds of the checker.
 Bounds bounds_for(const Arguments& arguments) {
   Bounds bounds;
-  bounds.command_timeout +=
-      10 * arguments.round_trip;  // as long as a plain SET may take on a busy machine
+  bounds.command_timeout += 10 * arguments.round_trip;  // leaves a margin for a busy machine
   bounds.latency += arguments.round_trip;
   bounds.idle += 10 * arguments.round_trip;  // a QuorumLock may need several votes
   bounds.release += 10 * arguments.round_trip;
   if (arguments.servers == "sentinel" || arguments.servers == "cluster") {
-    bounds.retry_for = 12s;  // a failover that goes wrong at first takes so long
-    bounds.longest_way = 4 * bounds.command_timeout;
+    bounds.retry_for = 12s;  // enough for a failover whose first election fails
+    bounds.discovery = 4 * bounds.command_timeout;
+    bounds.servers = 6;
+  }
+  if (arguments.servers == "quorum") {
+    bounds.servers = 5;
+    bounds.is_quorum = true;
   }
   return bounds;
 }
 
-void run(const Arguments& arguments, const std::string& folder) {
+void print(const Finding& finding, const Report& report) {
+  std::cout << name_of(finding.violation) << " at " << in_seconds(finding.at - report.begin) << ": "
+            << finding.text << std::endl;
+}
+
+/// Checks the history in the background while it is still being written, so that a run can end soon
+/// after its first violation. Each check reads the whole history, so the intervals grow.
+class InterimChecker {
+ public:
+  InterimChecker(std::string folder, const Bounds& bounds, const Server& server)
+      : folder_(std::move(folder)), bounds_(bounds), server_(server) {}
+
+  /// Starts a check if one is due, and returns whether a finished check has found a violation.
+  [[nodiscard]] bool poll() {
+    if (check_.valid() && check_.wait_for(0s) == std::future_status::ready)
+      has_found_ = check_.get();
+    const auto now = steady_clock::now();
+    if (!has_found_ && !check_.valid() && now >= next_check_) {
+      next_check_ = now + std::max<nanoseconds>(shortest_interval, (now - start_) / 3);
+      check_ = std::async(std::launch::async,
+                          [this, until = server_.watched_until()] { return finds_before(until); });
+    }
+    return has_found_;
+  }
+  [[nodiscard]] bool has_found() const { return has_found_; }
+
+ private:
+  static constexpr auto shortest_interval = 30s;
+
+  /// Prints the first finding that no later record can excuse, and returns whether there is one.
+  [[nodiscard]] bool finds_before(Time watched_until) const {
+    const auto report = check(read_history(folder_).records, bounds_);
+    const auto until = std::min(watched_until, report.complete_until) - bounds_.settle();
+    if (report.findings.empty() || report.findings.front().at >= until) return false;
+    print(report.findings.front(), report);
+    return true;
+  }
+
+  const std::string folder_;
+  const Bounds bounds_;
+  const Server& server_;
+  const Time start_ = steady_clock::now();
+  Time next_check_ = start_ + shortest_interval;
+  bool has_found_ = false;
+  std::future<bool> check_;
+};
+
+/// Gives each tenant a hash tag that selects its slot.
+void choose_hash_tags(Board& board) {
+  for (unsigned tag = 1, found = 0; found < tenants; ++tag) {
+    const auto slot = redis_lock::detail::slot_of(std::to_string(tag));
+    const auto tenant = static_cast<std::size_t>(slot - first_tenant_slot);
+    if (tenant < tenants && board.hash_tags[tenant].exchange(tag) == 0) ++found;
+  }
+}
+
+/// Runs the workers and the faults, and leaves their history in `folder`. Returns whether the run
+/// was cut short by a violation.
+bool run(const Arguments& arguments, const Setup& setup, const std::string& folder) {
   WallClock servers_clock{folder + "/servers-clock"}, workers_clock{folder + "/workers-clock"};
   SharedFile<Board> board{folder + "/board"};
   board->round_trip = arguments.round_trip;
+  board->load = arguments.load;
+  choose_hash_tags(*board);
   const HistoryFile history{folder + "/0.history"};
   const auto server =
-      start_servers(arguments.servers, REDIS_LOCK_WALL_CLOCK_LIBRARY, servers_clock);
+      start_servers(arguments.servers, setup, REDIS_LOCK_WALL_CLOCK_LIBRARY, servers_clock);
   if (arguments.is_first_near) {
-    const auto uri = server->uri(Link::tcp);
+    const auto uri = server->uris(Link::tcp, "").front();
     near_port = std::stoi(uri.substr(uri.find("127.0.0.1:") + 10));
   }
   Ledgers ledgers{
       [&](const std::string& name) -> redis_lock_test::Redis& { return server->redis(name); },
-      history};
+      setup.database, history};
   const auto bounds = bounds_for(arguments);
   const auto milliseconds_of = [](const char* parameter, milliseconds time) {
     return std::string{parameter} + '=' + std::to_string(time.count()) + "ms";
@@ -118,10 +200,13 @@ void run(const Arguments& arguments, const std::string& folder) {
   Noticed{"start", "*", {start, steady_clock::now()}}.write_to(history, 0);
   const HolderSampler sampler{*server, timeouts + "retry_for=0", history};
   Nemesis nemesis{{*server, fleet, ledgers, *board, workers_clock}, history, arguments.seed};
-  nemesis.rage_until(steady_clock::now() + arguments.time, interrupted);
-  if (interrupted) return;
+  InterimChecker interim{folder, bounds, *server};
+  nemesis.inject_until(
+      steady_clock::now() + arguments.time, [&] { return interim.poll(); }, interrupted);
+  if (interrupted) throw std::runtime_error("interrupted");
   fleet.finish([&] { nemesis.watch(); });
   ledgers.read();
+  return interim.has_found();
 }
 
 void print(const Report& report, std::size_t cut_lines) {
@@ -132,11 +217,12 @@ void print(const Report& report, std::size_t cut_lines) {
   for (const auto& [name, count] : figures)
     std::cout << "  " << std::left << std::setw(50) << name << count << '\n';
   for (std::size_t i = 0; i < std::min<std::size_t>(report.findings.size(), 20); ++i)
-    std::cout << name_of(report.findings[i].violation) << ": " << report.findings[i].text << '\n';
+    print(report.findings[i], report);
 }
 
 #ifdef REDIS_LOCK_FAULTY_PROTOCOL
-/// Has the checker found that readers overlap writers, and that there are more holders than permits?
+/// Returns whether the checker has found readers that overlap a writer, and more holders than
+/// permits, but no overlap on a Lock.
 bool is_as_expected(const Report& report) {
   const auto overlaps_of = [&](Kind kind) {
     const auto count = std::count_if(
@@ -153,7 +239,7 @@ bool is_as_expected(const Report& report) {
 bool is_as_expected(const Report& report) { return report.findings.empty(); }
 #endif
 
-/// Says what the history of `folder` tells. Was everything as it should be?
+/// Checks the history in `folder`, prints the report, and returns whether it is as expected.
 bool is_clean(const std::string& folder, const Arguments& arguments) {
   const auto history = read_history(folder);
   const auto report = check(history.records, bounds_for(arguments));
@@ -164,6 +250,7 @@ bool is_clean(const std::string& folder, const Arguments& arguments) {
   return is_as_expected(report);
 }
 
+/// Runs the campaign, and returns whether its report is as expected.
 bool campaign(const Arguments& arguments) {
   auto servers = arguments.servers;
   std::optional<DelayedNetwork> distance;
@@ -173,17 +260,23 @@ bool campaign(const Arguments& arguments) {
     servers += " --delay " + std::to_string(arguments.round_trip.count());
     if (arguments.is_first_near) servers += " --near first";
   }
+  const auto setup = Setup::of_seed(arguments.seed, arguments.servers == "cluster");
   std::cout << "servers: " << servers << ", seed " << arguments.seed << ", "
-            << arguments.time.count() << " s" << std::endl;
+            << arguments.time.count() << " s, load " << arguments.load << " %, "
+            << (setup.password.empty() ? "no password, " : "password, ") << setup.parameters()
+            << std::endl;
   const auto folder =
       arguments.keep.empty() ? redis_lock_test::make_temporary_folder() : arguments.keep;
   std::filesystem::create_directories(folder);
   if (!std::filesystem::is_empty(folder)) throw std::invalid_argument(folder + " is not empty");
   std::error_code ignored;
   try {
-    run(arguments, folder);
-    if (interrupted) throw std::runtime_error("interrupted");
+    const bool was_cut_short = run(arguments, setup, folder);
     if (is_clean(folder, arguments)) {
+      if (was_cut_short)
+        throw std::runtime_error(
+            "the run has ended early, at a finding that the complete history in " + folder +
+            " excuses");
       if (arguments.keep.empty()) std::filesystem::remove_all(folder, ignored);
       return true;
     }
@@ -192,8 +285,9 @@ bool campaign(const Arguments& arguments) {
     throw;
   }
   std::cout << "The history is in " << folder << ": --servers " << servers << " --check " << folder
-            << "\nOnce more, with the same choices of the nemesis: --servers " << servers
-            << " --seconds " << arguments.time.count() << " --seed " << arguments.seed << '\n';
+            << "\nTo repeat the run: --servers " << servers << " --seconds "
+            << arguments.time.count() << " --load " << arguments.load << " --seed "
+            << arguments.seed << '\n';
   return false;
 }
 

@@ -1,5 +1,6 @@
-// Nobody acquires a lock that another one certainly holds: readers may hold it together, and a semaphore has as many
-// holders as permits. And nobody loses a hold before its lease is over.
+// Checks that no caller acquires a lock that another certainly holds, and that no holder loses its
+// lock before its lease has expired. Readers may hold a lock together, and a Semaphore may have as
+// many holders as permits.
 
 #include <set>
 
@@ -14,7 +15,7 @@ class Exclusion {
   Exclusion(const Timeline& timeline, const Bounds& bounds, Report& report)
       : timeline_(timeline), bounds_(bounds), report_(report) {
     for (const auto& fault : timeline.faults) {
-      if (fault.kind->frees) losses_.push_back(&fault);
+      if (fault.kind->has(FaultKind::frees)) losses_.push_back(&fault);
     }
   }
 
@@ -22,7 +23,7 @@ class Exclusion {
     std::map<std::string, std::vector<const Hold*>> active;
     for (const auto& hold : timeline_.holds) {
       const auto certain = hold.certain();
-      if (certain.end <= certain.begin) continue;  // over before anybody knew of it
+      if (certain.end <= certain.begin) continue;  // the lease expired before the call returned
       auto& others = active[hold.acquisition->name];
       const auto is_over = [&](const Hold* other) { return other->certain().end <= certain.begin; };
       others.erase(std::remove_if(others.begin(), others.end(), is_over), others.end());
@@ -45,8 +46,8 @@ class Exclusion {
       if (reported >= hold.claimed_until - bounds_.loss_told_early) continue;
       const auto any = [](const Fault&) { return true; };
       if (loss_between(operation.name, {hold.vouched_from, reported}, any)) continue;
-      report_.findings.push_back(
-          {Violation::lost_early, describe(timeline_, operation) + " found the lock lost, that " +
+      report_.findings.push_back({Violation::lost_early, reported,
+                                  describe(timeline_, operation) + " found the lock lost, that " +
                                       describe(timeline_, *hold.acquisition) + " had for longer"});
     }
   }
@@ -54,10 +55,11 @@ class Exclusion {
  private:
   using Holds = std::vector<const Hold*>;
 
-  /// Are `hold` and the others, all of which are certain in the instant in which it was acquired, too many?
+  /// Reports an overlap if `hold` and `others` are more holders than the lock permits. `others` are
+  /// the holds that were certain when `hold` was acquired.
   void judge_overlap(const Holds& others, const Hold& hold) {
     if (!are_too_many(others, hold)) return;
-    Holds sure;  // no loss of data has freed one of the two
+    Holds sure;  // the other holds whose overlap with `hold` no loss of data excuses
     std::set<const Fault*> losses;
     for (const auto* const other : others) {
       if (const auto* const loss = excuse_for(*other, hold)) {
@@ -73,38 +75,40 @@ class Exclusion {
     }
     std::string all;
     for (const auto* const other : sure) all += describe(timeline_, *other->acquisition) + " and ";
-    report_.findings.push_back({Violation::overlap,
+    report_.findings.push_back({Violation::overlap, hold.certain().begin,
                                 all + describe(timeline_, *hold.acquisition) + " held it at once",
                                 hold.acquisition->name});
   }
 
-  /// Each hold says how many there may be beside it, with itself.
+  /// Returns whether the holds together exceed the `permits` of any one of them.
   [[nodiscard]] static bool are_too_many(const Holds& others, const Hold& hold) {
     auto most = hold.acquisition->permits;
     for (const auto* const other : others) most = std::min(most, other->acquisition->permits);
     return others.size() + 1 > most;
   }
 
-  /// A loss of data that may have freed one of the two; nullptr if there was none.
+  /// Returns a loss of data that may have freed either hold, or null if there was none.
   [[nodiscard]] const Fault* excuse_for(const Hold& one, const Hold& other) const {
-    // Each was there, in Redis, at its own instant: between the two, or before the second was told.
+    // Redis has confirmed each hold at some time. The loss must lie between those two times, or
+    // before the second acquisition returned.
     const Span meanwhile{
         std::min(one.vouched_from, other.vouched_from),
         std::max({one.vouched_from, other.vouched_from, other.acquisition->span.end})};
     return loss_between(one.acquisition->name, meanwhile, [&](const Fault& loss) {
-      return !loss.kind->forgets || is_of(loss, one) || is_of(loss, other);
+      return !loss.kind->has(FaultKind::forgets) || is_of(loss, one) || is_of(loss, other);
     });
   }
 
-  /// May Redis have said the last time that it has the hold during `loss`? What it said before was kept;
-  /// and what it says afterwards, counts.
+  /// Returns whether Redis may have confirmed `hold` for the last time during `loss`. A promotion
+  /// keeps what was confirmed before it, and what is confirmed after it comes from the new master.
   [[nodiscard]] bool is_of(const Fault& loss, const Hold& hold) const {
     return loss.span.meets(
         {hold.vouched_from,
          std::max(hold.vouched_by, hold.vouched_from + bounds_.command_timeout)});
   }
 
-  /// The first fault that may have freed the lock, and that `explains` it.
+  /// Returns the first fault in `span` that may have freed the lock, and for which `explains` is
+  /// true. Returns null if there is none.
   template <class Explains>
   [[nodiscard]] const Fault* loss_between(const std::string& name, const Span& span,
                                           Explains&& explains) const {

@@ -1,5 +1,5 @@
-// No lock stays held in Redis by an id that no thread wants any more: that of a wait that was cancelled or over, or of
-// a hold that was released.
+// Checks that no lock stays held in Redis under an abandoned id. That is the id of a wait that was
+// cancelled or has timed out, or of a hold that was released.
 
 #include <map>
 
@@ -9,28 +9,24 @@ namespace redis_lock_test::campaign {
 
 namespace {
 
-/// All about one lock.
 class LeftBehind : OneLock {
  public:
-  LeftBehind(const Timeline& all, const std::string& lock, const Bounds& promised, Report& findings)
-      : OneLock(all, lock, promised, findings) {
-    for (const auto& hold : timeline.holds) hold_of_[hold.acquisition] = &hold;
-    for (const auto& operation : timeline.operations) {
-      if (operation.name == name && operation.acquires())
-        acquisitions_[operation.process].push_back(&operation);
-      has_readers_ = has_readers_ || (operation.name == name && operation.permits == any_number);
+  explicit LeftBehind(const OneLock& one) : OneLock(one) {
+    for (const auto* const hold : lock.holds) hold_of_[hold->acquisition] = hold;
+    for (const auto* const operation : lock.operations) {
+      if (operation->acquires()) acquisitions_[operation->process].push_back(operation);
+      has_readers_ = has_readers_ || operation->permits == any_number;
     }
   }
 
   void check() {
-    for (const auto& sighting : timeline.sightings) {
-      if (sighting.name == name) judge(sighting);
-    }
+    for (const auto* const sighting : lock.sightings) judge(*sighting);
   }
 
  private:
-  /// An id belongs to one acquisition, but the library does not always tell which. It is left behind if it outlives
-  /// each one that it may belong to. What a process leaves that is gone is for the lease to free.
+  /// Reports the sighted id if it outlives every acquisition to which it may belong. An id belongs
+  /// to one acquisition, but the library does not always return it. The id of a process that has
+  /// ended may stay until its lease expires.
   void judge(const Sighting& sighting) {
     ++report.figures["ids seen"];
     const auto until = std::min(sighting.span.end, timeline.end_of(sighting.process));
@@ -45,36 +41,50 @@ class LeftBehind : OneLock {
       latest = acquisition;
     }
     const Span unwanted{wanted_until, until};
-    if (unwanted.end <= unwanted.begin) return;
-    for (const auto& quiet : disturbances.gaps(unwanted)) {
+    if (unwanted.length() <= bounds.release) return;
+    const auto outages = timeline.spans_where(
+        [&](const Fault& fault) { return fault.hinders(sighting.process, name); }, bounds.settle());
+    for (const auto& quiet : outages.gaps(unwanted)) {
       if (quiet.length() <= bounds.release) continue;
-      const auto time = std::chrono::duration<double>(unwanted.length()).count();
       report.findings.push_back(
-          {Violation::left_behind,
-           '"' + name + "\" held by " + sighting.id + " for " + std::to_string(time) + " s after " +
-               (latest ? describe(timeline, *latest) : std::string{"no operation"}),
-           name});
+          {Violation::left_behind, quiet.begin + bounds.release,
+           '"' + name + "\" held by " + sighting.id + " for " + in_seconds(unwanted.length()) +
+               " after " + (latest ? describe(timeline, *latest) : std::string{"no operation"})});
       return;
     }
   }
 
-  [[nodiscard]] static bool may_own(const Operation& acquisition, const Sighting& sighting) {
+  /// Returns whether two ids belong to one acquisition. The ids that a QuorumLock sets on its nodes
+  /// may differ in their last four digits.
+  [[nodiscard]] bool is_same_id(const std::string& one, const std::string& other) const {
+    const auto length = one.size() - (bounds.is_quorum ? std::min<std::size_t>(one.size(), 4) : 0);
+    return one.size() == other.size() && one.compare(0, length, other, 0, length) == 0;
+  }
+
+  /// Returns whether the sighted id may belong to `acquisition`.
+  [[nodiscard]] bool may_own(const Operation& acquisition, const Sighting& sighting) const {
     const bool reads = acquisition.permits == any_number;
     if (reads != (sighting.permits == any_number)) return false;
-    if (acquisition.succeeded() && !acquisition.id.empty()) return acquisition.id == sighting.id;
+    if (acquisition.succeeded() && !acquisition.id.empty())
+      return is_same_id(acquisition.id, sighting.id);
     return acquisition.span.begin <= sighting.span.begin;
   }
 
   /// A writer holds the writer gate while it waits for the readers. If a fault then breaks its
-  /// connection, it continues under a fresh id, and only that id is in the history. Returns the start
-  /// of the last fault that can have replaced the sighted id in this way, or Time::min() if none can.
+  /// connection, it continues under a fresh id, and only that id is in the history. Returns the
+  /// last time at which a fault can have replaced the sighted id in this way, or Time::min() if
+  /// none can.
   [[nodiscard]] Time replaced_at(const Operation& acquisition, const Sighting& sighting) const {
     auto last = Time::min();
     const bool are_writers = acquisition.permits != any_number && sighting.permits != any_number;
     const Span rest{sighting.span.begin, acquisition.span.end};
-    if (has_readers_ && are_writers && acquisition.span.begin <= rest.begin &&
-        rest.begin <= rest.end)
-      faults.visit_those_that_meet(rest, [&](const Span& fault) { last = fault.begin; });
+    if (!has_readers_ || !are_writers || rest.begin < acquisition.span.begin ||
+        rest.end < rest.begin)
+      return last;
+    for (const auto& fault : timeline.faults) {
+      if (fault.span.meets(rest) && fault.concerns(name))
+        last = std::max(last, std::min(fault.span.end, rest.end));
+    }
     return last;
   }
 
@@ -82,24 +92,27 @@ class LeftBehind : OneLock {
   [[nodiscard]] Time end_of(const Operation& acquisition) const {
     if (!acquisition.returned) return Time::max();
     const auto* last = &acquisition;
+    auto lease = lock.lease;
     if (acquisition.succeeded()) {
       const auto found = hold_of_.find(&acquisition);
       if (found == hold_of_.end() || !found->second->unlock) return Time::max();
       last = found->second->unlock;
+      lease = found->second->longest_lease;
       if (!last->returned) return Time::max();
     }
     const auto& span = last->span;
     const bool is_released = last->outcome == "ok" || last->outcome == "busy";
-    const bool is_forgotten = forgets.meets({span.begin, span.end + bounds.settle()});
+    const bool is_forgotten = times.forgets.meets({span.begin, span.end + bounds.settle()});
     if (!is_released || is_forgotten || (last->is_deferred() && is_given_up(span)))
       return span.end + lease;
     return span.end;
   }
 
-  /// A deferred release is repeated, but not for longer than retry_for.
+  /// Returns whether a fault may have outlasted the retries of a deferred release, which end after
+  /// retry_for.
   [[nodiscard]] bool is_given_up(const Span& release) const {
     bool is_long = false;
-    faults.visit_those_that_meet(
+    times.failures.visit_those_that_meet(
         {release.begin, release.end + bounds.command_timeout}, [&](const Span& fault) {
           is_long = is_long || fault.length() + 2 * bounds.command_timeout >= bounds.retry_for;
         });
@@ -113,9 +126,6 @@ class LeftBehind : OneLock {
 
 }  // namespace
 
-void check_left_behind(const Timeline& timeline, const Bounds& bounds, Report& report) {
-  for (const auto& lease : timeline.leases)
-    LeftBehind{timeline, lease.first, bounds, report}.check();
-}
+void check_left_behind(const OneLock& one) { LeftBehind{one}.check(); }
 
 }  // namespace redis_lock_test::campaign

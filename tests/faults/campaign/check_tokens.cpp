@@ -1,5 +1,5 @@
-// Whoever acquires after another one has acquired gets a greater fencing token: as long as Redis has
-// not lost the fence.
+// Checks that an acquisition gets a greater fencing token than all that returned before it began,
+// unless Redis has lost the fencing counter in between.
 
 #include "checker.hpp"
 
@@ -9,16 +9,17 @@ namespace {
 
 using Operations = std::vector<const Operation*>;
 
-/// Those of one lock and one life of its fence, by the time at which they began.
+/// Checks the acquisitions `begun`, which are sorted by the times of their calls. All are of one
+/// lock, and its counter was not deleted between them.
 void check_one_fence(const Timeline& timeline, const Operations& begun, Report& report) {
   auto returned = begun;
   std::sort(returned.begin(), returned.end(),
             [](const auto* a, const auto* b) { return a->span.end < b->span.end; });
   const auto complain = [&](const Operation& operation, const Operation& earlier) {
-    report.findings.push_back({Violation::token, describe(timeline, operation) + " has token " +
-                                                     std::to_string(operation.token) + ", and " +
-                                                     describe(timeline, earlier) + " had " +
-                                                     std::to_string(earlier.token)});
+    report.findings.push_back(
+        {Violation::token, operation.span.end,
+         describe(timeline, operation) + " has token " + std::to_string(operation.token) +
+             ", and " + describe(timeline, earlier) + " had " + std::to_string(earlier.token)});
   };
   std::map<std::uint64_t, const Operation*> seen;
   const Operation* greatest = nullptr;
@@ -46,12 +47,12 @@ void check_tokens(const Timeline& timeline, Report& report) {
       acquisitions[operation.name].push_back(&operation);
   }
   for (const auto& [name, operations] : acquisitions) {
-    const auto wipes = timeline.spans_of_faults(name, {}, &FaultKind::wipes);
-    const auto forgets = timeline.spans_of_faults(name, {}, &FaultKind::forgets);
-    std::map<Time, Operations> lives;  // by when the fence was wiped before
+    const auto wipes = timeline.spans_with(FaultKind::wipes, name);
+    const auto forgets = timeline.spans_with(FaultKind::forgets, name);
+    std::map<Time, Operations> lives;  // by the time at which the counter was last deleted
     for (const auto* const operation : operations) {
       if (wipes.meets(operation->span) || forgets.meets(operation->span)) {
-        ++report.figures["tokens not compared"];  // before or after, or forgotten: nobody knows
+        ++report.figures["tokens not compared"];  // it may be from the old or the new counter
         continue;
       }
       lives[wipes.last_end_before(operation->span.begin)].push_back(operation);

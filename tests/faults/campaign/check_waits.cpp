@@ -1,4 +1,5 @@
-// No lock, reading or permit stays free while somebody waits for it, and every operation comes to an end.
+// Checks that no lock, read lock or permit stays free while a caller waits for it, and that every
+// operation ends in time.
 
 #include <map>
 #include <set>
@@ -9,36 +10,30 @@ namespace redis_lock_test::campaign {
 
 namespace {
 
-/// All about one lock.
 class Waits : OneLock {
  public:
-  using OneLock::OneLock;
+  explicit Waits(const OneLock& one) : OneLock(one) {}
 
-  void check() {
-    for (const auto& operation : timeline.operations) {
-      if (operation.name == name) operations_.push_back(&operation);
-    }
+  void check() const {
     check_wakeups();
+    check_stuck_waiters();
     check_hangs();
   }
 
  private:
-  /// When it may have been held for one acquisition.
+  /// The times in which one acquisition may have held the lock in Redis.
   struct Use {
     const Operation* acquisition;
     std::vector<Span> spans;
   };
 
-  void check_wakeups() {
-    const auto undisturbed = timeline.whole.length() - disturbances.shared_with(timeline.whole);
-    report.figures["undisturbed ms of " + name] =
-        static_cast<std::size_t>(undisturbed / milliseconds{1});
+  /// Reports the waiters that stayed blocked for longer than Bounds::idle, although no acquisition
+  /// can have held the lock at that time.
+  void check_wakeups() const {
     std::map<const Operation*, std::vector<Span>> spans;
-    for (const auto& hold : timeline.holds) {
-      if (hold.acquisition->name == name) spans[hold.acquisition].push_back(held(hold));
-    }
+    for (const auto* const hold : lock.holds) spans[hold->acquisition].push_back(held(*hold));
     std::set<std::uint64_t> kinds;
-    for (const auto* const operation : operations_) {
+    for (const auto* const operation : lock.operations) {
       if (!operation->acquires()) continue;
       kinds.insert(operation->permits);
       add_doubts(*operation, spans[operation]);
@@ -53,12 +48,12 @@ class Waits : OneLock {
     }
   }
 
-  /// When an acquisition with so many permits may have had to wait.
+  /// Returns the times in which an acquisition with these `permits` may have had to wait.
   [[nodiscard]] std::vector<Span> busy_for(std::uint64_t permits,
                                            const std::vector<Use>& uses) const {
     std::vector<Span> all;
     for (const auto& [acquisition, spans] : uses) {
-      if (permits == any_number) {  // a reading: for writers, also for those that wait
+      if (permits == any_number) {  // a reader waits for writers, even for waiting ones
         if (acquisition->permits == any_number) continue;
         all.push_back({acquisition->span.begin, acquisition->span.end + bounds.latency});
       }
@@ -67,75 +62,136 @@ class Waits : OneLock {
     return covered(all, permits == any_number ? 1 : permits);
   }
 
-  /// When the lock was held for an acquisition that succeeded, at most.
+  /// Returns the longest span in which `hold` may have had the lock in Redis.
   [[nodiscard]] Span held(const Hold& hold) const {
     const auto& acquisition = *hold.acquisition;
     Span span{std::max(acquisition.span.begin, acquisition.span.end - bounds.latency),
               timeline.whole.end};
     if (!hold.unlock) {
-      // Until its process was gone, and a lease longer: renewals may have been under way.
-      span.end = std::min(timeline.end_of(acquisition.process), timeline.whole.end) + lease;
+      // A renewal may have run just before the process ended.
+      span.end =
+          std::min(timeline.end_of(acquisition.process), timeline.whole.end) + hold.longest_lease;
     } else if (!hold.unlock->is_deferred() && hold.unlock->succeeded() &&
-               !forgets.meets(hold.unlock->span)) {
+               !times.forgets.meets(hold.unlock->span)) {
       span.end = hold.unlock->span.end;
     } else {
-      span.end = hold.unlock->span.end + lease;
+      span.end = hold.unlock->span.end + hold.longest_lease;
     }
     return span;
   }
 
-  /// When the lock may have been held for an acquisition without its knowledge, as a reply was lost.
+  /// Adds to `busy` the times in which `operation` may have held the lock without knowing, because
+  /// a reply was lost.
   void add_doubts(const Operation& operation, std::vector<Span>& busy) const {
     const auto& [begin, end] = operation.span;
+    const auto lease = lock.lease;
     if (!operation.returned) {
       busy.push_back({end - bounds.latency, end + lease});
     } else if (!operation.succeeded() && operation.outcome != "busy") {
       busy.push_back({begin, end + lease});
     }
     const auto limit = operation.succeeded() ? end : end + lease;
-    disturbances.visit_those_that_meet(operation.span, [&](const Span& disturbance) {
+    times.disturbances.visit_those_that_meet(operation.span, [&](const Span& disturbance) {
       busy.push_back(
           {disturbance.begin - bounds.latency, std::min(disturbance.end + lease, limit)});
     });
   }
 
+  /// Reports the waiters with these `permits` that were blocked during `idle`, when the lock was
+  /// free.
   void check_idle(const Span& idle, std::uint64_t permits) const {
-    for (const auto* const operation : operations_) {
+    for (const auto* const operation : lock.operations) {
       if (!operation->waits() || operation->permits != permits ||
           operation->span.shared_with(idle).length() <= bounds.idle)
         continue;
-      report.findings.push_back(
-          {Violation::lost_wakeup,
-           describe(timeline, *operation) + ": room for it for " +
-               std::to_string(std::chrono::duration<double>(idle.length()).count()) + " s"});
+      report.findings.push_back({Violation::lost_wakeup, operation->span.shared_with(idle).end,
+                                 describe(timeline, *operation) + ": the lock was available for " +
+                                     in_seconds(idle.length())});
     }
+  }
+
+  /// Reports each waiter that kept waiting for Bounds::patience while all surveys found its lock
+  /// free. After a fault, check_wakeups() must assume that a lost reply has left the lock taken for
+  /// a whole lease. This rule looks at Redis instead, so a long lease cannot hide a stuck waiter.
+  void check_stuck_waiters() const {
+    for (const auto* const operation : lock.operations) {
+      if (!operation->waits()) continue;
+      if (is_hit_before_first_probe(*operation)) ++report.figures["waits hit before a probe"];
+      if (operation->span.length() <= bounds.patience) continue;
+      const auto free = longest_free_span(operation->span);
+      if (free.length() <= bounds.patience) continue;
+      const auto blocked = blockages_of(*operation).shared_with(free);
+      if (free.length() - blocked <= bounds.patience) continue;
+      report.findings.push_back({Violation::stuck_waiter, free.end,
+                                 describe(timeline, *operation) +
+                                     ": the lock was free in Redis for " +
+                                     in_seconds(free.length())});
+    }
+  }
+
+  /// Returns the times in which a fault may keep `wait` from taking a free lock. The faults of
+  /// other workers cannot do that. Nor can the faults of a quorum's nodes, which only hit a
+  /// minority.
+  [[nodiscard]] Spans blockages_of(const Operation& wait) const {
+    const auto blocks = [&](const Fault& fault) {
+      const bool hits_a_node =
+          bounds.is_quorum && fault.process == 0 && !fault.kind->has(FaultKind::observed);
+      return !hits_a_node && fault.hinders(wait.process, name);
+    };
+    return timeline.spans_where(blocks, bounds.settle());
+  }
+
+  /// Returns whether a fault began after the wait, and before the wait's first probe.
+  [[nodiscard]] bool is_hit_before_first_probe(const Operation& wait) const {
+    const Span early{wait.span.begin,
+                     std::min(wait.span.end, wait.span.begin + bounds.probe_interval)};
+    bool is_hit = false;
+    times.faults.visit_those_that_meet(
+        early, [&](const Span& fault) { is_hit = is_hit || fault.begin > early.begin; });
+    return is_hit;
+  }
+
+  /// Returns the longest part of `span` in which an unbroken series of surveys found the lock free.
+  [[nodiscard]] Span longest_free_span(const Span& span) const {
+    const auto is_before = [](const Record& survey, Time time) { return survey.at < time; };
+    const auto& surveys = timeline.surveys;
+    Span longest{};
+    std::optional<Span> current;
+    for (auto survey = std::lower_bound(surveys.begin(), surveys.end(), span.begin, is_before);
+         survey != surveys.end() && survey->at <= span.end; ++survey) {
+      if (is_listed(name, survey->name)) {
+        current.reset();
+        continue;
+      }
+      const bool continues = current && survey->at - current->end <= bounds.survey_gap;
+      current = Span{continues ? current->begin : survey->at, survey->at};
+      if (current->length() > longest.length()) longest = *current;
+    }
+    return longest;
   }
 
   void check_hangs() const {
-    for (const auto* const operation : operations_) {
+    for (const auto* const operation : lock.operations) {
       const auto& span = operation->span;
       const auto taken = span.length();
-      if (taken <= bound_of(*operation) || taken - faults.shared_with(span) <= bound_of(*operation))
+      if (taken <= bound_of(*operation) ||
+          taken - times.faults.shared_with(span) <= bound_of(*operation))
         continue;
-      report.findings.push_back({Violation::hang, describe(timeline, *operation)});
+      report.findings.push_back({Violation::hang, span.end, describe(timeline, *operation)});
     }
   }
 
-  /// How long an operation takes, without the time of faults.
+  /// Returns how long `operation` may take, not counting the time of faults.
   [[nodiscard]] milliseconds bound_of(const Operation& operation) const {
     const auto timeouts = 2 * bounds.command_timeout + bounds.margin;
-    if (operation.what == "lock") return bounds.lock;
+    if (operation.what == "lock" || operation.what == "call_once") return bounds.lock;
     if (operation.has_time_limit()) return operation.duration + timeouts;
     return bounds.retry_for + timeouts;
   }
-
-  std::vector<const Operation*> operations_;
 };
 
 }  // namespace
 
-void check_waits(const Timeline& timeline, const Bounds& bounds, Report& report) {
-  for (const auto& lease : timeline.leases) Waits{timeline, lease.first, bounds, report}.check();
-}
+void check_waits(const OneLock& one) { Waits{one}.check(); }
 
 }  // namespace redis_lock_test::campaign

@@ -12,6 +12,10 @@ std::string_view name_of(Violation violation) {
     case Violation::refused_update: return "refused update applied";
     case Violation::stale_update: return "stale update";
     case Violation::unknown_update: return "unknown update";
+    case Violation::second_run: return "second run";
+    case Violation::stuck_waiter: return "stuck waiter";
+    case Violation::over_limit: return "over limit";
+    case Violation::leak: return "leak";
     case Violation::lost_wakeup: return "lost wakeup";
     case Violation::left_behind: return "left behind";
     case Violation::hang: return "hang";
@@ -23,29 +27,28 @@ std::string_view name_of(Violation violation) {
 
 namespace {
 
-/// Errors that a fault explains; the others mean that something was mixed up.
-bool is_explained(const std::string& error) {
+/// Returns whether a fault or a busy machine explains the error of `operation`. `failovers` are the
+/// times in which any master was being replaced.
+bool is_explained(const Operation& operation, const FaultTimes& times, const Spans& failovers) {
+  const auto& error = operation.outcome;
+  // Until a replica has replaced a master, the other masters of a cluster refuse commands too.
+  if (error == "no-master")
+    return times.disturbances.meets(operation.span) || failovers.meets(operation.span);
+  if (error == "refused") return times.refusals.meets(operation.span);
   return error == "connection_failed" || error == "timed_out" || error == "lease_lost" ||
          error == "loading";
 }
 
-void count_operations(const Timeline& timeline, const Bounds& bounds, Report& report) {
-  std::map<std::string, Spans> disturbances;
-  for (const auto& lease : timeline.leases)
-    disturbances[lease.first] = timeline.spans_of_faults(lease.first, bounds.settle());
-  // Until a replica has taken the place of a master, the other masters of a cluster refuse, too.
-  std::vector<Span> promotions;
-  for (const auto& fault : timeline.faults) {
-    if (fault.kind->forgets)
-      promotions.push_back({fault.span.begin, fault.span.end + bounds.settle()});
-  }
-  const Spans without_master{std::move(promotions)};
-  for (const auto& operation : timeline.operations) {
+/// Counts the operations on one lock, and reports those whose errors have no explanation.
+void check_outcomes(const OneLock& one, const Spans& failovers) {
+  auto& report = one.report;
+  for (const auto* const each : one.lock.operations) {
+    const auto& operation = *each;
     if (!operation.returned) continue;
     if (operation.acquires() && operation.succeeded()) {
       ++report.figures["acquisitions"];
       if (operation.permits == any_number) {
-        ++report.figures["acquisitions of readings"];
+        ++report.figures["acquisitions of read locks"];
       } else if (operation.permits > 1) {
         ++report.figures["acquisitions of permits"];
       }
@@ -55,53 +58,94 @@ void count_operations(const Timeline& timeline, const Bounds& bounds, Report& re
     if (operation.outcome == "ok" || operation.outcome == "busy") continue;
     ++report.figures["errors"];
     ++report.figures["error of " + operation.what + ": " + operation.outcome];
-    // That there is no master is believed near a fault only.
-    const bool explained = is_explained(operation.outcome) ||
-                           (operation.outcome == "no-master" &&
-                            (disturbances.at(operation.name).meets(operation.span) ||
-                             without_master.meets(operation.span)));
-    if (!explained) {
-      report.findings.push_back({Violation::unexpected_error,
-                                 describe(timeline, operation) + " failed: " + operation.outcome});
+    if (!is_explained(operation, one.times, failovers)) {
+      report.findings.push_back(
+          {Violation::unexpected_error, operation.span.end,
+           describe(one.timeline, operation) + " failed: " + operation.outcome});
     }
   }
 }
 
+/// Applies the rules that judge each lock separately.
+void check_locks(const Timeline& timeline, const Bounds& bounds, Report& report) {
+  const auto failovers = timeline.spans_where(
+      [](const Fault& fault) { return fault.kind->has(FaultKind::forgets); }, bounds.settle());
+  std::map<std::string, FaultTimes> families;
+  for (const auto& [name, lock] : timeline.locks) {
+    const auto family = family_of(name);
+    const auto& times = families.try_emplace(family, timeline, family, bounds).first->second;
+    const OneLock one{timeline, bounds, report, name, lock, times};
+    check_outcomes(one, failovers);
+    check_jobs(one);
+    check_waits(one);
+    check_left_behind(one);
+  }
+  report.figures["names"] = timeline.locks.size();
+  for (const auto& [family, times] : families) {
+    const auto calm = timeline.whole.length() - times.disturbances.shared_with(timeline.whole);
+    report.figures["undisturbed ms of " + family] =
+        static_cast<std::size_t>(calm / milliseconds{1});
+  }
+}
+
+/// Reports the workers that crashed, or that did not finish when the run ended.
 void check_ends(const Timeline& timeline, Report& report) {
   for (const auto& [process, record] : timeline.ended) {
     if (record.outcome == "finished" || record.outcome == "killed") continue;
     const bool hung = record.outcome == "unfinished";
-    report.findings.push_back({hung ? Violation::hang : Violation::crash,
+    report.findings.push_back({hung ? Violation::hang : Violation::crash, record.at,
                                "process " + std::to_string(process) + ": " + record.outcome});
   }
 }
 
 }  // namespace
 
-std::string describe(const Timeline& timeline, const Operation& operation) {
-  const auto seconds = [&](Time time) {
-    return std::to_string(std::chrono::duration<double>(time - timeline.whole.begin).count());
+FaultTimes::FaultTimes(const Timeline& timeline, const std::string& family, const Bounds& bounds)
+    : forgets(timeline.spans_with(FaultKind::forgets, family)),
+      frees(timeline.spans_with(FaultKind::frees, family)),
+      refusals(timeline.spans_with(FaultKind::refuses, family)) {
+  const auto concerns = [&](const Fault& fault) { return fault.concerns(family); };
+  const auto is_failure = [&](const Fault& fault) {
+    return concerns(fault) && !fault.kind->has(FaultKind::transparent);
   };
+  faults = timeline.spans_where(concerns);
+  disturbances = timeline.spans_where(concerns, bounds.settle());
+  failures = timeline.spans_where(is_failure);
+}
+
+std::string in_seconds(nanoseconds time) {
+  return std::to_string(std::chrono::duration<double>(time).count()) + " s";
+}
+
+std::string describe(const Timeline& timeline, const Operation& operation) {
   return operation.what + ' ' + std::to_string(operation.process) + '.' +
          std::to_string(operation.number) + " of \"" + operation.name + "\" (" +
-         seconds(operation.span.begin) + " to " + seconds(operation.span.end) + " s)";
+         in_seconds(operation.span.begin - timeline.whole.begin) + " to " +
+         in_seconds(operation.span.end - timeline.whole.begin) + ')';
 }
 
 Report check(const std::vector<Record>& records, const Bounds& bounds) {
   const Timeline timeline{records};
   Report report;
+  report.begin = timeline.whole.begin;
+  report.complete_until = timeline.whole.end;
+  for (const auto& operation : timeline.operations) {
+    if (!operation.returned && timeline.end_of(operation.process) == Time::max())
+      report.complete_until = std::min(report.complete_until, operation.span.begin);
+  }
   for (const auto& fault : timeline.faults) {
     ++report.figures["fault " + std::string{fault.kind->name}];
-    if (!fault.kind->noticed_only) ++report.figures["faults"];
-    if (fault.kind->frees) ++report.figures["faults that free locks"];
+    if (!fault.kind->has(FaultKind::observed)) ++report.figures["faults"];
+    if (fault.kind->has(FaultKind::frees)) ++report.figures["faults that free locks"];
   }
-  count_operations(timeline, bounds, report);
   check_ends(timeline, report);
   check_exclusion(timeline, bounds, report);
   check_tokens(timeline, report);
   check_updates(timeline, report);
-  check_waits(timeline, bounds, report);
-  check_left_behind(timeline, bounds, report);
+  check_locks(timeline, bounds, report);
+  check_resources(timeline, bounds, report);
+  std::stable_sort(report.findings.begin(), report.findings.end(),
+                   [](const Finding& a, const Finding& b) { return a.at < b.at; });
   return report;
 }
 

@@ -1,63 +1,87 @@
 #pragma once
 
+// The checker reads a history, and reports where the library has broken a promise.
+//
+// To add a rule, add a Violation, check it in one of the files check_*.cpp, and give it a case in
+// checker_test.cpp. If the rule needs new facts, add an Event to history.hpp.
+
 #include <cstddef>
 #include <map>
+#include <optional>
 
 #include "history.hpp"
 #include "timeline.hpp"
 
 namespace redis_lock_test::campaign {
 
-/// What must never be.
 enum class Violation {
-  overlap,          ///< two holds of one lock, both certain, and no data lost meanwhile
-  token,            ///< a fencing token that is not greater than that of an earlier acquisition
-  lost_early,       ///< a lock lost before its lease was over, and no data lost meanwhile
-  lost_update,      ///< acknowledged by guarded_eval, and not in the ledger
-  doubled_update,   ///< in the ledger more than once
-  refused_update,   ///< refused by guarded_eval, and in the ledger
-  stale_update,     ///< in the ledger behind one with a greater token
-  unknown_update,   ///< in the ledger, and nobody asked for it
-  lost_wakeup,      ///< a waiter left waiting while the lock was free
-  left_behind,      ///< a lock held in Redis by an id that no operation or hold has any more
-  hang,             ///< an operation that neither returned nor threw in time
-  crash,            ///< a worker that ended by itself
-  unexpected_error  ///< an error that no fault explains
+  overlap,          ///< Two certain holds of one lock overlap, although no data was lost.
+  token,            ///< A fencing token is not greater than that of an earlier acquisition.
+  lost_early,       ///< A lock was lost before its lease expired, although no data was lost.
+  lost_update,      ///< guarded_eval() confirmed an update that is not in the ledger.
+  doubled_update,   ///< An update is in the ledger more than once.
+  refused_update,   ///< guarded_eval() refused an update that is in the ledger.
+  stale_update,     ///< An update is in the ledger after an update with a greater token.
+  unknown_update,   ///< The ledger has an update that no worker sent.
+  second_run,       ///< The job of a call_once() ran again, although no fault excuses that.
+  lost_wakeup,      ///< The history shows that a lock was free while a waiter kept waiting.
+  stuck_waiter,     ///< Redis shows that a lock was free while a waiter kept waiting.
+  left_behind,      ///< Redis has the lock under an id that no operation or hold still uses.
+  hang,             ///< An operation neither returned nor threw in time.
+  over_limit,       ///< A worker had more descriptors, connections or threads than documented.
+  leak,             ///< A worker kept descriptors, connections or threads that it did not need.
+  crash,            ///< A worker ended although the campaign did not end it.
+  unexpected_error  ///< An operation failed with an error that no fault explains.
 };
 [[nodiscard]] std::string_view name_of(Violation violation);
 
+/// One occurrence of a Violation.
 struct Finding {
   Violation violation;
+  Time at;  ///< When the promise was broken.
   std::string text;
-  std::string name{};  ///< of the lock, of an overlap
+  std::string name{};  ///< The lock of an overlap. Empty for other violations.
 };
 
-/// What the library promises, and what a busy machine may add to it.
+/// The configuration of the workers, and the times that the checker grants the library.
 struct Bounds {
-  milliseconds command_timeout{400}, retry_for{3000};  ///< of the workers' Endpoint
-  milliseconds longest_slice{3000};                    ///< a waiter asks anew at least this often
-  milliseconds longest_way{0};        ///< to find the server to go to, beside asking it
-  milliseconds loss_told_early{100};  ///< a loss is told this long before the lease is over
-  /// How long a reply may take when nothing is wrong: a lock is held by its next holder, and its waiter
-  /// does not know it yet.
+  milliseconds command_timeout{400}, retry_for{3000};  ///< The settings of each worker's Endpoint.
+  milliseconds probe_interval{3000};  ///< The longest time between two probes for a waiter.
+  milliseconds discovery{0};          ///< The longest time that a Client needs to find its master.
+  milliseconds loss_told_early{100};  ///< How long before the end of a lease its loss is reported.
+  /// How long a reply may take without a fault. For so long, a waiter may hold the lock in Redis
+  /// before its call returns.
   milliseconds latency{300};
-  /// Undisturbed, a free lock is taken by a waiter within this time. Less than longest_slice, after
-  /// which a waiter asks even without a signal.
+  /// How long a lock may stay free without a fault, if it has a waiter. This is less than
+  /// `probe_interval`, so that a probe cannot hide a lost wake-up.
   milliseconds idle{1000};
-  /// Undisturbed, an id that is not wanted any more is gone from Redis within this time.
+  /// How long a lock may stay free if it has a waiter, even if a minority of a quorum has failed.
+  milliseconds patience{10'000};
+  /// The longest time between two surveys in which the checker assumes that nothing has changed.
+  milliseconds survey_gap{3000};
+  /// How long an abandoned id may stay in Redis without a fault.
   milliseconds release{2000};
-  milliseconds margin{5000};  ///< what a busy machine adds to an operation's time
-  milliseconds lock{60'000};  ///< lock() waits for ever; but it gets its turn among so few
+  /// How long a worker may keep the extra resources of a fault after that fault has settled.
+  milliseconds cleanup{3000};
+  milliseconds margin{5000};  ///< The time that a busy machine may add to an operation.
+  milliseconds lock{60'000};  ///< The time in which a call without a time limit must get its turn.
+  std::uint64_t servers = 1;  ///< How many servers and sentinels a worker may connect to.
+  bool is_quorum = false;     ///< Whether each server is a node of a quorum, with its own Client.
 
-  /// How long a fault has consequences: a signal that was lost costs a waiter one slice.
+  /// Returns how long the effects of a fault may outlast its repair. A lost signal costs a waiter
+  /// one probe interval, and a reconnect.
   [[nodiscard]] milliseconds settle() const {
-    return longest_slice + 2 * command_timeout + longest_way;
+    return probe_interval + 2 * command_timeout + discovery;
   }
 };
 
 struct Report {
-  std::map<std::string, std::size_t> figures;  ///< what was counted, by its name
-  std::vector<Finding> findings;
+  std::map<std::string, std::size_t> figures;  ///< Statistics, by their labels.
+  std::vector<Finding> findings;               ///< Sorted by their times.
+  Time begin{};                                ///< The time of the first record.
+  /// When the oldest operation that is still running began, or the end of the history. If the
+  /// history is still being written, the outcome of that operation may excuse a later finding.
+  Time complete_until{};
 
   [[nodiscard]] std::size_t figure(const std::string& name) const {
     const auto found = figures.find(name);
@@ -65,38 +89,43 @@ struct Report {
   }
 };
 
+/// Applies all rules. Throws std::runtime_error if the records contradict each other.
 [[nodiscard]] Report check(const std::vector<Record>& records, const Bounds& bounds = {});
 
-/// Which operation, when, in seconds since the history began.
+/// Returns the operation's call, number and lock, and its times in seconds since the first record.
 [[nodiscard]] std::string describe(const Timeline& timeline, const Operation& operation);
+/// Returns a text such as "1.500000 s".
+[[nodiscard]] std::string in_seconds(nanoseconds time);
 
-/// What the checks of one lock need to know of it.
-struct OneLock {
-  OneLock(const Timeline& all, const std::string& lock, const Bounds& promised, Report& findings)
-      : timeline(all),
-        name(lock),
-        bounds(promised),
-        report(findings),
-        faults(all.spans_of_faults(lock)),
-        disturbances(all.spans_of_faults(lock, promised.settle())),
-        forgets(all.spans_of_faults(lock, {}, &FaultKind::forgets)),
-        lease(all.leases.at(lock)) {}
+/// The times of the faults that concern one family of locks.
+struct FaultTimes {
+  FaultTimes(const Timeline& timeline, const std::string& family, const Bounds& bounds);
 
-  const Timeline& timeline;
-  const std::string& name;
-  const Bounds& bounds;
-  Report& report;
-  const Spans faults;
-  const Spans disturbances;  ///< with what follows from them
-  const Spans forgets;
-  const milliseconds lease;
+  Spans faults;        ///< All faults.
+  Spans disturbances;  ///< All faults, each prolonged by Bounds::settle().
+  Spans failures;      ///< The faults that are not transparent.
+  Spans forgets;       ///< The faults during which writes may be lost.
+  Spans frees;         ///< The faults that may free a lock early.
+  Spans refusals;      ///< The faults in which a server rejects writes.
 };
 
-// The parts of check(), a file each.
+/// The base of the rules that judge each lock separately.
+struct OneLock {
+  const Timeline& timeline;
+  const Bounds& bounds;
+  Report& report;
+  const std::string& name;
+  const LockHistory& lock;
+  const FaultTimes& times;
+};
+
+// The groups of rules. Each is in the file of its name.
 void check_exclusion(const Timeline& timeline, const Bounds& bounds, Report& report);
 void check_tokens(const Timeline& timeline, Report& report);
 void check_updates(const Timeline& timeline, Report& report);
-void check_left_behind(const Timeline& timeline, const Bounds& bounds, Report& report);
-void check_waits(const Timeline& timeline, const Bounds& bounds, Report& report);
+void check_resources(const Timeline& timeline, const Bounds& bounds, Report& report);
+void check_jobs(const OneLock& one);
+void check_left_behind(const OneLock& one);
+void check_waits(const OneLock& one);
 
 }  // namespace redis_lock_test::campaign

@@ -1,4 +1,4 @@
-// The checker finds what was planted for it to find, and nothing else.
+// Tests each rule of the checker on short histories, which story.hpp builds from a text.
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -10,9 +10,10 @@ namespace redis_lock_test::campaign {
 namespace {
 
 using namespace std::chrono_literals;
-using ::testing::ElementsAreArray;
+using ::testing::UnorderedElementsAreArray;
 
-/// `expected`: what is found, and some figures, as in "overlap, faults that free locks=1".
+/// Expects the violations and figures that `expected` lists, as in "overlap, faults that free
+/// locks=1". The word "nothing" stands for no violation.
 void expect(const Report& report, const std::string& expected) {
   std::vector<std::string> found, wanted;
   for (const auto& finding : report.findings) found.emplace_back(name_of(finding.violation));
@@ -23,10 +24,12 @@ void expect(const Report& report, const std::string& expected) {
       wanted.push_back(one);
     }
   }
-  EXPECT_THAT(found, ElementsAreArray(wanted));
+  EXPECT_THAT(found, UnorderedElementsAreArray(wanted));
 }
 
-/// Tells steps, with what is found behind some of them. Of alternatives, "reset|flush-all", each makes a story.
+/// Builds a history from steps that are separated by "; ". If a step is followed by " => ", checks
+/// the history so far against the rest of that step. Alternatives such as "reset|flush-all" are
+/// tried in separate histories.
 void tell(const std::string& text) {
   if (const auto bar = text.find('|'); bar != text.npos) {
     const auto begin = text.find_last_of(" =", bar) + 1;
@@ -64,7 +67,7 @@ INSTANTIATE_TEST_SUITE_P(
         {"OverlapOfTwoCertainHoldsIsFound", "1 holds 0-100; 2 holds 50-150 => overlap"},
         {"OverlapWithAHoldNeverUnlockedIsFound",
          "1 acquires 0-10; holder-kill 20-30; 1 ends 25; 2 holds 900-950 => overlap"},
-        // owns_lock() was true behind the end of the lease.
+        // owns_lock() was true after the end of the lease.
         {"OverlapLastsAsLongAsOwnershipIsClaimed",
          "1 acquires 0-10; 1 claims 2000-1010; 2 holds 1500-1600 => overlap"},
         {"OverlapIsExcusedAndCountedAfterDataLoss",
@@ -82,11 +85,92 @@ INSTANTIATE_TEST_SUITE_P(
          "2 holds 100-150 => nothing, overlaps excused=1, faults that free locks=1"},
         {"OverlapIsExcusedIfTheOldMasterStillGranted",
          "1 acquires 0-10; promotion 500-700; 2 holds 550-650 => nothing"},
-        // The claim tells of the grant only, which the new master had.
+        // The claim repeats the expiry of the grant, which the new master had received.
         {"OverlapIsNotExcusedByAPromotionInBetween",
          "1 acquires 0-10; 1 claims 20-1010; promotion 500-600; 2 holds 700-750 => overlap"},
+        {"OverlapIsNoneAfterTheHolderHasShortenedItsLease",
+         "1 acquires 0-10; 1 extends 100-600 lease=50; 2 holds 200-250 => nothing"},
+        {"OverlapIsFoundWithinAShortenedLease",
+         "1 acquires 0-10; 1 extends 100-600 lease=300; 2 holds 200-250 => overlap"},
+        {"OverlapIsFoundIfAnotherThreadStillOwnsAShortenedLease",
+         "1 acquires 0-10; 1 extends 100-600 lease=50; 2 holds 200-250; "
+         "1 claims 110-1010 => nothing; 1 claims 300-1010 => overlap"},
+        {"OverlapIsFoundIfTheOldExpiryIsClaimedAfterTheShortening",
+         "1 acquires 0-10; 1 extends 100-110 lease=50; 1 claims 120-1010; "
+         "2 holds 200-250 => overlap"},
+        {"OverlapIsExcusedByALossInTheFamilyOfTheName",
+         "1 holds 0-100 of=order/1; 2 holds 50-150 of=order/1; reset 20-30 of=order/2 => overlap; "
+         "reset 20-30 of=order => nothing"},
+        {"SecondRunOfAJobIsFound",
+         "1 runs 0-100; 2 runs 200-300 of=b => nothing, jobs=2; 2 runs 400-500 => second run"},
+        {"SecondRunIsNotExcusedByRefusedWrites",
+         "disk-full|memory-full|replicas-missing 50-3000; 1 runs 0-100 outcome=refused; "
+         "2 runs 3100-3200 => second run, jobs that ended while writes were refused=1"},
+        {"SecondRunIsExcusedByACrash",
+         "1 runs 0; 2 runs 400-500 => second run; 1 ends 50 => nothing, second runs excused=1"},
+        {"SecondRunIsNotExcusedByACrashAfterTheCall",
+         "1 runs 0-100; 1 ends 150; 2 runs 400-500 => second run"},
+        {"SecondRunIsExcusedByAPauseBeyondTheLease",
+         "1 runs 0-10500 outcome=lease_lost; 2 runs 10100-10200; "
+         "holder-stop 50-3000 => second run; holder-stop 50-10400 => nothing"},
+        {"SecondRunIsExcusedByALossOfData",
+         "1 runs 1000-1100; 2 runs 1400-1500; flush-all 0-10 => second run; "
+         "flush-all|server-empty|promotion 1200-1210 => nothing"},
+        // The waiter's own attempt may have taken the lock during the fault, for all that the
+        // history shows.
+        {"StuckWaiterIsFoundDespiteALongLease",
+         "1 holds 0-100 lease=300000; server-stop 90-200; "
+         "2 calls 50-20000 what=try_lock_for outcome=busy; surveys 1000-14000 => nothing; "
+         "surveys 15000-15000 => stuck waiter, waits hit before a probe=1"},
+        {"StuckWaiterIsNoneIfTheLockIsTakenOrUnobserved",
+         "1 holds 0-100 lease=300000; server-stop 90-200; "
+         "2 calls 50-30000 what=try_lock_for outcome=busy; surveys 1000-11000; "
+         "surveys 12000-12000 taken=b,a; surveys 13000-20000; surveys 24000-29000 => nothing"},
+        {"StuckWaiterIsNotExcusedByAMinorityOfAQuorum",
+         "1 holds 0-100 lease=300000; node-freeze 90-19000; "
+         "2 calls 50-20000 what=try_lock_for outcome=busy; surveys 1000-19000 => nothing; "
+         "quorum => stuck waiter; waiter-stop 5000-10000 process=1 => stuck waiter; "
+         "waiter-stop 5000-10000 process=2 => nothing"},
+        {"LeftBehindIsNotExcusedByMovingSlots",
+         "1 acquires 0-1 lease=300000; 1 unlocks 100-101 what=deferred_unlock; "
+         "reshard|rebalance 50-5000; 1 seen 1-3000 => left behind"},
+        {"LeftBehindIsNotExcusedByAFaultOfAnotherWorker",
+         "1 holds 0-100 lease=300000; 1 seen 1-3000; holder-stop 50-1000 process=2 => left behind; "
+         "holder-stop 50-1000 process=1 => nothing"},
+        {"LeftBehindIsNotALaterKeyOfAQuorumsHolder",
+         "1 calls 0-10 what=lock id=a0000; 1 seen 100-9000 id=a0001 => left behind; "
+         "quorum => nothing; 1 seen 100-9000 id=b0000 => left behind"},
+        {"LeftBehindIsNotTheEarlierIdOfAWriterIfTwoFaultsOverlap",
+         "2 acquires 0-1 lease=60000 permits=any; 1 calls 10-9000 what=lock id=other; "
+         "1 seen 100-8000; holder-stop 5-8500 process=2; server-stop 8100-8200 => nothing"},
+        {"LeftBehindMayStayForALongerLeaseOfItsHolder",
+         "1 acquires 0-1; 1 unlocks 100-101 outcome=timed_out; 1 seen 1-5000 => left behind; "
+         "1 extends 10-20 lease=5000 => nothing"},
+        {"OverLimitIsMoreThanThreeConnectionsForEachThread",
+         "server-stop 0-100; 1 uses 10 count=9 => nothing, most connections of a worker=9; "
+         "1 uses 20 count=10 => over limit"},
+        {"OverLimitCountsDescriptorsFromTheStart",
+         "1 uses 0 what=descriptors count=5 outcome=start; "
+         "1 uses 10 what=descriptors count=20 => nothing; "
+         "1 uses 20 what=descriptors count=21 => over limit"},
+        {"OverLimitCountsThreadsFromTheStart",
+         "1 uses 0 what=threads count=2 outcome=start; 1 uses 10 what=threads count=13 => nothing; "
+         "1 uses 20 what=threads count=14 => over limit"},
+        // The fault has effects until 3900.
+        {"LeakIsUsageThatStaysHighAfterAFault",
+         "server-stop 0-100; 1 uses 10 count=9; 1 uses 5000 count=8; 2 holds 0-6900 => nothing; "
+         "3 holds 6900-6901 => leak"},
+        {"LeakIsNoneIfUsageComesBackDown",
+         "server-stop 0-100; 1 uses 10 count=9; 1 uses 5000 count=7; 2 holds 0-20000 => nothing"},
+        {"LeakIsWhatOutlivesTheClients",
+         "1..2 uses 0 what=threads count=2 outcome=start; "
+         "1 uses 10 what=threads count=2 outcome=end => nothing; "
+         "2 uses 10 what=threads count=3 outcome=end => leak"},
+        {"ErrorAboutRefusedWritesNeedsSuchAFault",
+         "1 unlocks 0-10 outcome=refused; server-stop 5-20 => unexpected error; "
+         "disk-full|memory-full|replicas-missing 5-20 => nothing"},
         {"SharedOverlapOfReadersIsNone",
-         "1..9 shares 0-500 => nothing, acquisitions of readings=9"},
+         "1..9 shares 0-500 => nothing, acquisitions of read locks=9"},
         {"SharedOverlapIsNotExcusedIfAReaderCameAfterTheLoss",
          "1 shares 0-100; reset 20-30; 2 shares 35-90; 3 holds 50-60 => overlap"},
         {"PermitOverlapIsNoneUpToTheirNumber",

@@ -7,14 +7,14 @@
 
 namespace redis_lock_test::campaign {
 
-/// What is left to chance, as the seed says.
+/// A source of random choices that a seed makes repeatable.
 class SeededRandom {
  public:
   using milliseconds = std::chrono::milliseconds;
 
   explicit SeededRandom(std::uint64_t seed) : random_(seed) {}
 
-  /// A number from `least` to `most`.
+  /// Returns a number from `least` to `most`, inclusive.
   [[nodiscard]] std::size_t draw(std::size_t least, std::size_t most) {
     return std::uniform_int_distribution<std::size_t>{least, most}(random_);
   }
@@ -22,7 +22,7 @@ class SeededRandom {
     return milliseconds{
         draw(static_cast<std::size_t>(least.count()), static_cast<std::size_t>(most.count()))};
   }
-  /// One of them; there must be any.
+  /// Returns a random element of `some`, which must not be empty.
   template <class Some>
   [[nodiscard]] const auto& one_of(const Some& some) {
     return some[draw(0, some.size() - 1)];

@@ -25,7 +25,8 @@ namespace redis_lock_test::campaign {
 using namespace std::chrono_literals;
 using std::chrono::steady_clock;
 
-/// What leaves for a loopback address goes to the device, and is taken in when it comes back from there.
+/// Shell commands that route each packet for a loopback address through the device `far`. A packet
+/// is delivered when it comes back from that device.
 constexpr const char* routes = R"(set -e
 ip link set far up mtu 65000 txqueuelen 10000
 for option in route_localnet accept_local; do echo 1 >/proc/sys/net/ipv4/conf/far/$option; done
@@ -39,7 +40,7 @@ ip rule del pref 0)";
   throw std::system_error(errno, std::generic_category(), what);
 }
 
-/// Opens a new network device whose packets a program carries.
+/// Creates a TUN device, and returns the descriptor through which its packets are read and written.
 inline int open_device(const std::string& name) {
   const int device = ::open("/dev/net/tun", O_RDWR | O_NONBLOCK | O_CLOEXEC);
   if (device < 0) fail("/dev/net/tun");
@@ -50,8 +51,9 @@ inline int open_device(const std::string& name) {
   return device;
 }
 
-/// Leaves the network of the machine for one of its own, in which all ports are free. To be called before there is any other
-/// thread, which would stay in the old one. Only root may do so, or, on most machines, an ordinary user.
+/// Moves this process into a new network namespace, in which all ports are free. Call it before any
+/// other thread starts, because such a thread would stay in the old namespace. It needs root, or
+/// the right to create a user namespace.
 inline void enter_own_network() {
   if (::unshare(CLONE_NEWNET) != 0 && ::unshare(CLONE_NEWUSER | CLONE_NEWNET) != 0)
     fail("a network of its own, which only root can have");
@@ -61,15 +63,14 @@ inline void enter_own_network() {
   }
 }
 
-/// A network for this process and its children alone, in which all that TCP carries from one process to another is on its
-/// way for some time. Unix sockets stay near. It needs root and the program ip, but no module of the kernel that delays
-/// packets, such as netem.
+/// A private network for this process and its children, which delays every TCP packet. Unix sockets
+/// are not delayed. It needs root and the program `ip`, but no kernel module such as netem.
 class DelayedNetwork {
  public:
-  /// How long this packet is on its way.
+  /// Returns the delay for a packet.
   using Way = std::function<std::chrono::microseconds(const std::string& packet)>;
 
-  /// To be made before any other thread. Throws std::system_error.
+  /// Must be constructed before any other thread starts. Throws std::system_error.
   explicit DelayedNetwork(Way way) : way_(std::move(way)) {
     enter_own_network();
     device_ = open_device("far");
@@ -87,12 +88,12 @@ class DelayedNetwork {
   }
 
  private:
-  /// Keeps each packet for its time, and gives it back to the kernel.
+  /// Reads each packet from the device, and writes it back after its delay.
   void carry() const {
-    // All servers and clients wait for this thread: a busy machine would cut them off from each other.
+    // All traffic passes through this thread, so it must run even if the machine is busy.
     const sched_param priority{1};
     static_cast<void>(::sched_setscheduler(0, SCHED_FIFO, &priority));
-    std::multimap<steady_clock::time_point, std::string> packets;  // by the ends of their ways
+    std::multimap<steady_clock::time_point, std::string> packets;  // by the time of delivery
     std::string buffer(65536, '\0');
     while (!stopping_) {
       const auto rest = packets.empty() ? 100ms : packets.begin()->first - steady_clock::now();
@@ -108,7 +109,7 @@ class DelayedNetwork {
       for (; !packets.empty() && packets.begin()->first <= steady_clock::now();
            packets.erase(packets.begin())) {
         const auto& packet = packets.begin()->second;
-        // TCP sends again what is lost.
+        // If the write fails, TCP resends the packet.
         static_cast<void>(!::write(device_, packet.data(), packet.size()));
       }
     }

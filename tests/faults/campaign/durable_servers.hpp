@@ -15,31 +15,41 @@
 
 namespace redis_lock_test::campaign {
 
-/// A Redis on a Unix socket and on TCP, with proxies before it. It keeps its data through a SIGKILL, and its wall clock
-/// can be moved. `appendfsync no` leaves the disk alone, and each write is handed to the kernel before
-/// it is answered: so what was answered outlives the process.
+/// A Redis that listens on a Unix socket and on TCP, with one proxy for each indirect Link. Its
+/// wall clock can be moved, and its data survives a SIGKILL. With `appendfsync no`, Redis passes
+/// each write to the kernel before it replies, but does not wait for the disk.
 class DurableRedis {
  public:
-  DurableRedis(std::string preloaded, WallClock& wall_clock)
+  DurableRedis(const std::string& password, std::string preloaded, WallClock& wall_clock)
       : preloaded_(std::move(preloaded)), wall_clock_(wall_clock) {
     const MovedClock moved{preloaded_, wall_clock_.path()};
-    server_.emplace(Transport::unix_socket,
-                    std::vector<std::string>{"--port", std::to_string(port_), "--bind", "127.0.0.1",
-                                             "--appendonly", "yes", "--appendfsync", "no",
-                                             "--auto-aof-rewrite-min-size", "16mb"});
-    while (proxies_.size() < 3) proxies_.emplace_back(server_->endpoint(), Transport::tcp);
+    server_.emplace(
+        Transport::unix_socket,
+        std::vector<std::string>{"--port", std::to_string(port_), "--bind", "127.0.0.1",
+                                 "--appendonly", "yes", "--appendfsync", "no",
+                                 "--auto-aof-rewrite-min-size", "16mb", "--requirepass", password},
+        password);
+    while (proxies_.size() < 4) proxies_.emplace_back(server_->endpoint(), Transport::tcp);
     proxies_[2].delay_requests("BLPOP", 100ms);
+    proxies_[3].delay_replies(80ms);
     redis_.emplace(server_->endpoint());
   }
 
-  /// For the nemesis' own commands; only while the server runs.
+  /// Returns the campaign's own connection. Use it only while the server runs.
   [[nodiscard]] Redis& redis() { return *redis_; }
-  /// The first or the second proxy, or the late one.
-  [[nodiscard]] Proxy& proxy(std::size_t i) { return proxies_.at(i); }
+  /// Returns the proxy of `link`, which must not be a direct link.
+  [[nodiscard]] Proxy& proxy(Link link) { return proxies_.at(index_of(link)); }
+  /// Frees the memory in which the proxies log the commands.
+  void forget_commands() {
+    for (auto& each : proxies_) each.forget_commands();
+  }
   [[nodiscard]] std::string uri(Link link) const {
     if (link == Link::unix_socket) return server_->uri();
-    if (link == Link::tcp) return "redis://127.0.0.1:" + std::to_string(port_);
-    return proxies_.at(link == Link::first_proxy ? 0 : link == Link::second_proxy ? 1 : 2).uri();
+    if (link != Link::tcp) return proxies_.at(index_of(link)).uri();
+    auto endpoint = server_->endpoint();
+    endpoint.unix_socket.clear();
+    endpoint.port = port_;
+    return uri_of(endpoint, "");
   }
 
   void pause() { server_->pause(); }
@@ -50,16 +60,20 @@ class DurableRedis {
     server_->restart();
   }
 
-  /// Of a server that does not run.
+  /// Deletes the append-only file. The server must not be running.
   void forget_data() const {
     const auto folder = std::filesystem::path{server_->endpoint().unix_socket}.parent_path();
     std::filesystem::remove_all(folder / "appendonlydir");  // Redis 7
-    std::filesystem::remove(folder / "appendonly.aof");     // before
+    std::filesystem::remove(folder / "appendonly.aof");     // earlier versions
   }
 
   void move_clock(std::chrono::nanoseconds by) { *wall_clock_ += by.count(); }
 
  private:
+  [[nodiscard]] static std::size_t index_of(Link proxy) {
+    return static_cast<std::size_t>(proxy) - static_cast<std::size_t>(Link::first_proxy);
+  }
+
   const std::string preloaded_;
   WallClock& wall_clock_;
   const std::uint16_t port_ = lasting_port();
@@ -68,41 +82,38 @@ class DurableRedis {
   std::deque<Proxy> proxies_;
 };
 
-/// One or several of these, which know nothing of each other.
+/// The base of the layouts that consist of independent DurableRedis servers.
 class DurableServers : public Server {
  public:
-  [[nodiscard]] std::string uri(Link link) const final {
-    std::string uris;
-    for (const auto& node : nodes_) uris += (uris.empty() ? "" : " ") + node.uri(link);
-    return uris;
-  }
   [[nodiscard]] Redis& redis(const std::string&) final { return nodes_.front().redis(); }
   [[nodiscard]] std::vector<Noticed> watch() final {
-    for (auto& node : nodes_) {
-      for (std::size_t i = 0; i < 3; ++i) node.proxy(i).forget_commands();
+    if (steady_clock::now() >= next_cleanup_) {
+      for (auto& node : nodes_) node.forget_commands();
+      next_cleanup_ = steady_clock::now() + 2s;
     }
     return {};
   }
 
  protected:
-  DurableServers(std::size_t count, const std::string& preloaded, WallClock& wall_clock,
-                 Kinds kinds)
-      : Server(with_common(std::move(kinds))) {
-    while (nodes_.size() < count) nodes_.emplace_back(preloaded, wall_clock);
+  DurableServers(std::size_t count, const Setup& setup, const std::string& preloaded,
+                 WallClock& wall_clock, Kinds kinds)
+      : Server(setup, with_common(std::move(kinds))) {
+    while (nodes_.size() < count) nodes_.emplace_back(setup.password, preloaded, wall_clock);
   }
 
-  /// Harm that any server can bear: a kind that ends in "-stop" or "-kill", or that kinds() adds.
+  /// Returns a fault that both layouts can suffer. A pause of the server lasts `longest_stop` at
+  /// most.
   [[nodiscard]] static Harm harm_to(DurableRedis& redis, const std::string& kind,
                                     SeededRandom& dice, milliseconds longest_stop) {
     if (kind == "client-kill") return client_kill(redis.redis(), dice);
     if (kind == "script-flush") return script_flush(redis.redis());
+    if (is_refusal(kind)) return refuse_writes(redis.redis(), kind, dice);
     if (kind.rfind("link-", 0) == 0) {
-      const auto i = dice.draw(0, 1);
-      auto harm = harm_to_link(redis.proxy(i), kind, dice);
-      harm.victim = i == 0 ? "first proxy" : "second proxy";
+      const auto link = dice.draw(0, 1) == 0 ? Link::first_proxy : Link::second_proxy;
+      auto harm = harm_to_link(redis.proxy(link), kind, dice);
+      harm.victim = link == Link::first_proxy ? "first proxy" : "second proxy";
       for (const auto& role : roles()) {
-        if (role.link == (i == 0 ? Link::first_proxy : Link::second_proxy))
-          harm.names += (harm.names.empty() ? "" : ",") + role.all_names();
+        if (role.link == link) add_to_list(harm.names, role.all_names());
       }
       return harm;
     }
@@ -122,24 +133,34 @@ class DurableServers : public Server {
   std::deque<DurableRedis> nodes_;
 
  private:
+  [[nodiscard]] std::vector<std::string> plain_uris(Link link) const final {
+    std::vector<std::string> all;
+    for (const auto& node : nodes_) all.push_back(node.uri(link));
+    return all;
+  }
+
   [[nodiscard]] static Kinds with_common(Kinds kinds) {
     kinds.all.insert(kinds.all.end(), {"client-kill", "script-flush"});
     kinds.all.insert(kinds.all.end(), link_kinds.begin(), link_kinds.end());
     return kinds;
   }
+
+  Time next_cleanup_{};
 };
 
 /// One Redis, reached directly and through proxies.
 class OneServer final : public DurableServers {
  public:
-  OneServer(const std::string& preloaded, WallClock& wall_clock)
-      : DurableServers(1, preloaded, wall_clock,
+  OneServer(const Setup& setup, const std::string& preloaded, WallClock& wall_clock)
+      : DurableServers(1, setup, preloaded, wall_clock,
                        {{"server-stop", "server-kill", "server-empty", "server-forward",
                          "server-back", "flush-all", "reset"},
-                        {"reset", "server-stop"}}) {}
+                        {"reset", "server-stop"},
+                        "",
+                        {"server-stop", "server-kill", "client-kill"}}) {}
 
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {
-    const auto& [kind, name, ledgers, dice] = occasion;
+    const auto& [kind, name, ledgers, dice, board] = occasion;
     auto& redis = nodes_.front();
     Harm harm{the_servers, "*", {}};
     if (kind == "server-empty") {
@@ -158,7 +179,7 @@ class OneServer final : public DurableServers {
         (void)redis.redis().command("PING");
       };
     } else if (kind == "server-back") {
-      // Leases, and what clients wait for, last so much longer.
+      // Leases and blocking commands last longer by the length of the jump.
       const auto by = dice.draw_time(100ms, 2000ms);
       harm.due += by;
       harm.strike = [&redis, by] { redis.move_clock(-by); };
@@ -174,9 +195,9 @@ class OneServer final : public DurableServers {
   }
 
  private:
-  /// Frees it like an operator.
+  /// Frees the lock `name` by force, as an operator would.
   void reset(const std::string& name) {
-    const redis_lock::Client client{uri(Link::unix_socket)};
+    const redis_lock::Client client{uris(Link::unix_socket, "command_timeout=20s").front()};
     const auto& role = role_of(name);
     switch (role.kind) {
       case Kind::lock: (void)redis_lock::Lock{client, name}.reset(); break;
@@ -186,20 +207,31 @@ class OneServer final : public DurableServers {
   }
 };
 
-/// Five servers for QuorumLock. Harm comes to two of them at a time, at
-/// most, and none loses its data: so nothing is an excuse for two holders.
+/// Five nodes for QuorumLock. At most two have a fault at a time, and no node loses its data, so
+/// nothing excuses two holders.
 class QuorumServers final : public DurableServers {
  public:
-  QuorumServers(const std::string& preloaded, WallClock& wall_clock)
-      : DurableServers(2 * minority + 1, preloaded, wall_clock,
-                       {{"node-kill", "node-stop"}, {"node-kill", "node-stop"}, "node-stop"}) {}
+  QuorumServers(const Setup& setup, const std::string& preloaded, WallClock& wall_clock)
+      : DurableServers(2 * minority + 1, setup, preloaded, wall_clock,
+                       {{"node-kill", "node-stop"},
+                        {"node-kill", "node-stop"},
+                        "node-stop",
+                        {"node-freeze"}}) {}
 
-  /// There is a QuorumLock, and no more. There are no ledgers: none is found on the first one.
+  /// Only a Lock has a quorum form. A QuorumLock has no guarded writes, so the ledgers stay empty.
   [[nodiscard]] bool has(Kind kind) const override { return kind == Kind::lock; }
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {
-    const auto number = occasion.dice.draw(0, nodes_.size() - 1);
+    // Waiters queue at the first node. A freeze there is long, so a pause follows in which the
+    // checker can apply the rules that need undisturbed servers.
+    const bool freezes = occasion.kind == "node-freeze";
+    if (freezes && steady_clock::now() < next_freeze_) return std::nullopt;
+    const auto number = freezes ? 0 : occasion.dice.draw(0, nodes_.size() - 1);
     if (harmed_.size() == minority || harmed_.count(number) != 0) return std::nullopt;
     auto harm = harm_to(nodes_[number], occasion.kind, occasion.dice, 5000ms);
+    if (freezes) {
+      harm.due += 20s;
+      next_freeze_ = harm.due + 25s;
+    }
     harm.victim = "node-" + std::to_string(number);
     harm.names = "*";
     harm.strike = [this, number, strike = harm.strike] {
@@ -217,6 +249,7 @@ class QuorumServers final : public DurableServers {
   static constexpr std::size_t minority = 2;
 
   std::set<std::size_t> harmed_;
+  Time next_freeze_{};  // the earliest time of the next "node-freeze"
 };
 
 }  // namespace redis_lock_test::campaign

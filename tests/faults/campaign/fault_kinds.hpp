@@ -7,57 +7,95 @@
 
 namespace redis_lock_test::campaign {
 
-/// What the nemesis does, and what the library's promises are worth afterwards.
+/// A kind of fault, with the effects for which the checker must allow. Unless it is transparent, a
+/// fault also excuses delays while it lasts, and for Bounds::settle() afterwards.
 struct FaultKind {
+  enum Effect : unsigned {
+    /// Redis may free a lock before its lease has expired, which excuses two holders.
+    frees = 1U << 0,
+    /// Fencing counters and ledgers are deleted.
+    wipes = 1U << 1,
+    /// The ledgers were read atomically with their deletion, so no entry is missing in the history.
+    keeps_ledger = 1U << 2,
+    /// Writes during the fault may be lost. Writes before the fault are kept.
+    forgets = 1U << 3,
+    /// The server rejects writes with an error.
+    refuses = 1U << 4,
+    /// All servers stay healthy, so the fault excuses no stuck release and no stuck waiter.
+    transparent = 1U << 5,
+    /// The campaign has observed this event, and has not injected it.
+    observed = 1U << 6
+  };
+
   std::string_view name;
-  bool frees = false;  ///< Redis may free a lock before its lease is over: two holders are excused
-  bool wipes = false;  ///< fences and ledgers begin anew
-  bool keeps_ledger = false;  ///< wipes, but the ledgers were read in the same instant
-  bool noticed_only = false;  ///< not made by the nemesis
-  bool forgets = false;       ///< frees, but what was done before it began is kept
+  unsigned effects = 0;
+
+  [[nodiscard]] constexpr bool has(Effect effect) const { return (effects & effect) != 0; }
 };
 
 inline constexpr std::array fault_kinds{
-    FaultKind{"holder-stop"},                  // SIGSTOP, mostly past its lease
-    FaultKind{"waiter-stop"},                  // SIGSTOP, mostly across its grant
-    FaultKind{"holder-kill"},                  // SIGKILL
-    FaultKind{"waiter-kill"},                  // SIGKILL
-    FaultKind{"descriptor-limit"},             // a worker has too few descriptors for its threads
-    FaultKind{"client-kill"},                  // CLIENT KILL of one connection
-    FaultKind{"server-stop"},                  // SIGSTOP
-    FaultKind{"server-kill"},                  // SIGKILL, and a restart with its data
-    FaultKind{"server-empty", true, true},     // SIGKILL, and a restart without its data
-    FaultKind{"server-forward", true},         // its wall clock jumps: leases end early
-    FaultKind{"server-back"},                  // its wall clock jumps: leases end late
-    FaultKind{"script-flush"},                 // SCRIPT FLUSH
-    FaultKind{"flush-all", true, true, true},  // FLUSHALL
-    FaultKind{"reset", true},                  // reset() by an operator
-    FaultKind{"client-clock"},                 // wall clocks of workers jump by up to a day
-    FaultKind{"link-delay"},                   // of a proxy: replies come late
-    FaultKind{"link-stall"},                   // nothing moves
-    FaultKind{"link-drop"},                    // its connections are closed
-    FaultKind{"link-refuse"},                  // and new ones, too
-    FaultKind{"link-cut"},                     // in the middle of a reply
-    FaultKind{"link-lose-request"},  // a command does not arrive, the connection is closed
-    FaultKind{"link-lose-reply"},    // a command runs, the connection is closed
-    FaultKind{"link-swallow"},       // a command runs, no answer comes, nothing is closed
-    FaultKind{"master-kill"},        // SIGKILL, and a restart without its data, as a replica
-    FaultKind{"master-stop"},        // SIGSTOP, for less or more than it takes to be replaced
-    FaultKind{"replica-kill"},       // SIGKILL, and a restart without its data
-    FaultKind{"replica-stop"},       // SIGSTOP
-    FaultKind{"replacement"},        // a replica leaves for good, and one at a new address joins
-    FaultKind{"sentinel-stop"},      // SIGSTOP of one
-    FaultKind{"manual-failover"},    // SENTINEL FAILOVER, CLUSTER FAILOVER, REPLICAOF NO ONE
-    FaultKind{"migration"},          // of a slot of the cluster, key after key
-    FaultKind{"node-kill"},          // of a quorum: SIGKILL, and a restart with its data
-    FaultKind{"node-stop"},          // of a quorum: SIGSTOP
-    // From what the new master had of the old one, until that is no master any more.
-    FaultKind{"promotion", true, false, false, true, true},
-    FaultKind{"handover", false, false, false, true},  // the old master waited: nothing is lost
-    FaultKind{"machine-stall", false, false, false, true},  // nobody ran: a busy machine
-    FaultKind{"start", false, false, false, true},          // until all workers have connected
+    // Faults of a worker process.
+    FaultKind{"holder-stop"},       // SIGSTOP, usually for longer than the lease
+    FaultKind{"waiter-stop"},       // SIGSTOP, usually until after the waiter's turn has come
+    FaultKind{"holder-kill"},       // SIGKILL
+    FaultKind{"waiter-kill"},       // SIGKILL
+    FaultKind{"descriptor-limit"},  // `ulimit -n` is too low for the worker's threads
+    FaultKind{"client-clock"},      // the wall clocks of some workers jump by up to a day
+
+    // Faults of any server.
+    FaultKind{"client-kill"},                           // CLIENT KILL of one connection
+    FaultKind{"script-flush"},                          // SCRIPT FLUSH
+    FaultKind{"disk-full", FaultKind::refuses},         // MISCONF
+    FaultKind{"memory-full", FaultKind::refuses},       // OOM
+    FaultKind{"replicas-missing", FaultKind::refuses},  // NOREPLICAS
+
+    // Faults of a single server.
+    FaultKind{"server-stop"},  // SIGSTOP
+    FaultKind{"server-kill"},  // SIGKILL, and a restart with the data
+    FaultKind{"server-empty", FaultKind::frees | FaultKind::wipes},  // a restart without the data
+    FaultKind{"server-forward", FaultKind::frees},  // the wall clock jumps, so leases end early
+    FaultKind{"server-back"},                       // the wall clock jumps, so leases end late
+    FaultKind{"flush-all", FaultKind::frees | FaultKind::wipes | FaultKind::keeps_ledger},
+    FaultKind{"reset", FaultKind::frees},  // an operator calls reset()
+
+    // Faults of a proxy.
+    FaultKind{"link-delay"},         // replies arrive late
+    FaultKind{"link-stall"},         // no data passes in either direction
+    FaultKind{"link-drop"},          // open connections are closed
+    FaultKind{"link-refuse"},        // open and new connections are closed
+    FaultKind{"link-cut"},           // a connection is closed in the middle of a reply
+    FaultKind{"link-lose-request"},  // a connection is closed before a command arrives
+    FaultKind{"link-lose-reply"},    // a connection is closed after a command has run
+    FaultKind{"link-swallow"},       // a command runs, but its open connection stays unresponsive
+
+    // Faults of servers with replicas.
+    FaultKind{"master-kill"},      // SIGKILL, and a restart without the data, as a replica
+    FaultKind{"master-stop"},      // SIGSTOP, which may or may not last until a failover
+    FaultKind{"replica-kill"},     // SIGKILL, and a restart without the data
+    FaultKind{"replica-stop"},     // SIGSTOP
+    FaultKind{"replacement"},      // a replica is replaced by one at a new address
+    FaultKind{"sentinel-stop"},    // SIGSTOP of one sentinel
+    FaultKind{"manual-failover"},  // SENTINEL FAILOVER, CLUSTER FAILOVER or REPLICAOF NO ONE
+
+    // Faults of a cluster.
+    FaultKind{"migration"},                          // one slot moves slowly, key by key
+    FaultKind{"rebalance", FaultKind::transparent},  // slots of held locks move, one at a time
+    FaultKind{"reshard", FaultKind::transparent},    // many slots move to one master
+
+    // Faults of a node of a quorum.
+    FaultKind{"node-kill"},    // SIGKILL, and a restart with the data
+    FaultKind{"node-stop"},    // SIGSTOP for a few seconds
+    FaultKind{"node-freeze"},  // SIGSTOP of the first node, for longer than Bounds::patience
+
+    // A replica has become the master. The fault lasts from the last write that the replica had
+    // received until the old master has stopped being a master.
+    FaultKind{"promotion", FaultKind::frees | FaultKind::forgets | FaultKind::observed},
+    FaultKind{"handover", FaultKind::observed},       // a coordinated failover, which loses no data
+    FaultKind{"machine-stall", FaultKind::observed},  // the machine was too busy to run a thread
+    FaultKind{"start", FaultKind::observed},          // not all workers have connected yet
 };
 
+/// Returns the kind with this name. Throws std::runtime_error if there is none.
 [[nodiscard]] inline const FaultKind& fault_kind(std::string_view name) {
   for (const auto& kind : fault_kinds) {
     if (kind.name == name) return kind;

@@ -15,16 +15,16 @@
 
 namespace redis_lock_test::campaign {
 
-/// The worker processes: one for each role that the server suits, started anew when it was killed. They run this very
-/// program, and die with the thread that started them.
+/// The worker processes, one for each role that the layout supports. A worker runs this same
+/// program with the argument --worker, and is killed when the thread that started it ends.
 class Fleet {
  public:
   struct Setting {
-    std::string folder;      ///< of the history and the board
-    std::string preloaded;   ///< wall_clock.cpp, built
-    std::string wall_clock;  ///< the file that it reads
+    std::string folder;      ///< The folder of the history and the Board.
+    std::string preloaded;   ///< The library that is built from wall_clock.cpp.
+    std::string wall_clock;  ///< The file from which that library reads its offset.
     std::uint64_t seed = 0;
-    std::string parameters;  ///< of the workers' URIs
+    std::string parameters;  ///< The parameters of the workers' URIs.
   };
 
   Fleet(Setting setting, const Server& server, const HistoryFile& history, Board& board)
@@ -42,7 +42,7 @@ class Fleet {
   }
 
   [[nodiscard]] int size() const { return static_cast<int>(workers_.size()); }
-  /// Threads of all workers.
+  /// Returns the number of contending threads in all running workers.
   [[nodiscard]] int threads() const {
     int threads = 0;
     for (int slot = 0; slot < size(); ++slot) threads += runs(slot) ? role(slot).threads : 0;
@@ -51,7 +51,7 @@ class Fleet {
   [[nodiscard]] bool runs(int slot) const { return at(slot).runs; }
   [[nodiscard]] int process(int slot) const { return at(slot).process; }
 
-  /// Under a new number of its own.
+  /// Starts the worker of `slot`, with a new process number.
   void start(int slot) {
     for (auto& doing : board_.doing[slot]) doing = Doing::something_else;
     const auto process = ++latest_process_;
@@ -70,7 +70,7 @@ class Fleet {
     at(slot).program.kill();
     gone(slot, why);
   }
-  /// Stopped when this returns.
+  /// Sends SIGSTOP, and waits until the worker is paused.
   void stop(int slot) { at(slot).program.pause(); }
   void resume(int slot) { at(slot).program.resume(); }
 
@@ -90,14 +90,15 @@ class Fleet {
       throw std::system_error(errno, std::generic_category(), "prlimit");
   }
 
-  /// Writes down who has ended by itself, and starts another one.
+  /// Records the end of each worker that has exited or crashed, and restarts that worker.
   void maintain() {
     for (int slot = 0; slot < size(); ++slot) {
       if (runs(slot) && has_ended(slot)) start(slot);
     }
   }
 
-  /// Tells all to come to an end, and waits for it; does `meanwhile()` all the time.
+  /// Asks all workers to finish, and waits for them. Calls `meanwhile()` repeatedly during that
+  /// wait.
   template <class Meanwhile>
   void finish(Meanwhile&& meanwhile) {
     board_.finish = true;
@@ -126,23 +127,25 @@ class Fleet {
     return roles()[static_cast<std::size_t>(slot)];
   }
 
-  /// Of its servers, with spaces between them. A Unix socket is never far away.
+  /// Returns a worker's URIs, separated by spaces. A Unix socket cannot be delayed, so --delay
+  /// replaces it with TCP.
   [[nodiscard]] std::string uris(int slot) const {
     const auto link = role(slot).link;
     const bool is_far = board_.round_trip.load() > 0ms;
-    std::istringstream words{server_.uri(is_far && link == Link::unix_socket ? Link::tcp : link)};
-    std::string all, uri;
-    while (words >> uri)
-      all += (all.empty() ? "" : " ") + uri + '?' + setting_.parameters + "&client_name=slot-" +
-             std::to_string(slot);
+    const auto parameters = setting_.parameters + "&client_name=slot-" + std::to_string(slot);
+    std::string all;
+    for (const auto& uri :
+         server_.uris(is_far && link == Link::unix_socket ? Link::tcp : link, parameters))
+      all += (all.empty() ? "" : " ") + uri;
     return all;
   }
 
-  /// Has it ended by itself? Then that is written down.
+  /// Returns whether the worker has exited or crashed. If so, records its end.
   [[nodiscard]] bool has_ended(int slot) {
     const auto exit = at(slot).program.exit();
     if (!exit) return false;
-    const bool is_finished = exit->code == 0 && board_.finish;
+    const bool is_finished =
+        exit->code == 0 && (board_.finish || role(slot).workload == Workload::command);
     gone(slot, exit->signal != 0 ? "signal-" + std::to_string(exit->signal)
                : is_finished     ? "finished"
                                  : "exit-" + std::to_string(exit->code));

@@ -1,12 +1,16 @@
 #pragma once
 
+#include <filesystem>
+
+#include "fault_kinds.hpp"
 #include "server.hpp"
+#include "support/fleet.hpp"
 #include "support/proxy.hpp"
 
-/// The harm that can come to several kinds of servers.
+/// The faults that several layouts have in common.
 namespace redis_lock_test::campaign {
 
-/// One connection of a worker.
+/// Returns a fault that closes one random connection of a worker.
 inline Harm client_kill(Redis& redis, SeededRandom& dice, const std::string& names = "*") {
   return {the_servers, names, [&redis, &dice] {
             const auto ids = redis.clients_with(" name=slot-");
@@ -18,7 +22,61 @@ inline Harm script_flush(Redis& redis, const std::string& names = "*") {
   return {the_servers, names, [&redis] { (void)redis.command("SCRIPT", "FLUSH"); }};
 }
 
-/// SIGSTOP of a part of a fleet, for so long.
+/// Makes the latest snapshot of a server a failed one. The server then replies MISCONF to writes
+/// whenever it is configured to take snapshots.
+inline void fail_a_snapshot(Redis& redis) {
+  const auto has_failed = [&] {
+    const auto info = redis.string("INFO", "persistence").value_or("");
+    return field_of(info, "rdb_last_bgsave_status") == "err";
+  };
+  if (has_failed()) return;
+  // A snapshot cannot be renamed to the name of a folder.
+  const auto dump = redis.command("CONFIG", "GET", "dir").elements.at(1).text + "/dump.rdb";
+  std::filesystem::remove(dump);
+  std::filesystem::create_directory(dump);
+  require_soon("a failed snapshot", [&] {
+    if (has_failed()) return "";
+    redis.command("BGSAVE", "SCHEDULE");
+    std::this_thread::sleep_for(100ms);  // the server polls for the result at this interval
+    return "it has not failed";
+  });
+  std::filesystem::remove(dump);
+}
+
+[[nodiscard]] inline bool is_refusal(const std::string& kind) {
+  return fault_kind(kind).has(FaultKind::refuses);
+}
+
+/// Returns a fault in which a server refuses writes for a few seconds. `kind` must be a refusal.
+inline Harm refuse_writes(Redis& redis, const std::string& kind, SeededRandom& dice,
+                          const std::string& names = "*") {
+  struct Setting {
+    const char *name, *refusing, *usual;
+  };
+  const auto setting = kind == "disk-full"     ? Setting{"save", "86400 1", ""}
+                       : kind == "memory-full" ? Setting{"maxmemory", "1", "0"}
+                                               : Setting{"min-replicas-to-write", "9", "0"};
+  const auto set = [&redis, name = setting.name](const char* value) {
+    // Sentinel closes the connections of a server whose role it changes.
+    require_soon(name, [&] {
+      const auto reply = redis.command("CONFIG", "SET", name, value);
+      return reply.is_error() ? reply.text : "";
+    });
+  };
+  Harm harm{the_servers, names, [&redis, kind, set, setting] {
+              if (kind == "disk-full") {
+                // Otherwise Redis 7 aborts if a failover makes it a replica meanwhile.
+                redis.say("CONFIG SET replica-ignore-disk-write-errors yes");
+                fail_a_snapshot(redis);
+              }
+              set(setting.refusing);
+            }};
+  harm.due += dice.draw_time(1000ms, 4000ms);
+  harm.repair = [set, setting] { set(setting.usual); };
+  return harm;
+}
+
+/// Returns a fault that pauses a server or a sentinel with SIGSTOP, for `time`.
 template <class Part>
 Harm stop(Part& part, milliseconds time, const std::string& names = "*",
           const std::string& victim = the_servers) {
@@ -33,7 +91,7 @@ inline const std::vector<std::string> link_kinds{
     "link-delay", "link-stall",        "link-drop",       "link-refuse",
     "link-cut",   "link-lose-request", "link-lose-reply", "link-swallow"};
 
-/// Harm of one of these kinds; whose it is, and what it concerns, is left open.
+/// Returns a fault of one of the `link_kinds`. The caller must set its victim and its names.
 inline Harm harm_to_link(Proxy& proxy, const std::string& kind, SeededRandom& dice) {
   Harm harm;
   if (kind == "link-delay") {
@@ -66,7 +124,7 @@ inline Harm harm_to_link(Proxy& proxy, const std::string& kind, SeededRandom& di
     harm.may_end = [&proxy, give_up = harm.due + 10s] {
       return proxy.faults_left() == 0 || std::chrono::steady_clock::now() > give_up;
     };
-    harm.repair = [&proxy] { proxy.withdraw_faults(); };  // no such command came
+    harm.repair = [&proxy] { proxy.withdraw_faults(); };  // if no matching command came
   }
   return harm;
 }

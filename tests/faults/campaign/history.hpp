@@ -23,45 +23,76 @@ namespace redis_lock_test::campaign {
 using std::chrono::milliseconds;
 using std::chrono::nanoseconds;
 using std::chrono::steady_clock;
-/// Of CLOCK_MONOTONIC, which is one for all processes of the machine.
+/// A time of CLOCK_MONOTONIC, which all processes of the machine share.
 using Time = steady_clock::time_point;
 
 enum class Event {
-  invoke,       ///< an operation is about to be called
-  result,       ///< it has returned or thrown
-  claim,        ///< the library says that a lock is held: owns_lock() was true after `at`
-  fault_begin,  ///< the nemesis is about to do harm
-  fault_end,    ///< the harm is over; what follows from it may not be
-  applied,      ///< an entry of a ledger in Redis, in the ledger's order
-  seen,         ///< an id holds a lock in Redis: it did at an instant after `at`, within `duration`
-  ended         ///< a process is gone: why is the outcome
+  invoke,       ///< A worker is about to call the library.
+  result,       ///< The call has returned or thrown.
+  claim,        ///< owns_lock() returned true after `at`, and expires_at() returned `expires_at`.
+  fault_begin,  ///< A fault is about to be injected.
+  fault_end,    ///< A fault has been repaired. Its effects may last longer.
+  applied,      ///< An entry was found in a ledger in Redis. The records have the ledger's order.
+  seen,         ///< `id` held the lock in Redis at some time within `duration` after `at`.
+  /// Redis was scanned at `at`, and all locks were free except those that `name` lists. The lock of
+  /// a quorum counts as free if a majority of the nodes replied and did not have its key.
+  survey,
+  /// A worker with `thread` contending threads has `number` of the resource `what`. The `outcome`
+  /// is "start" before the worker creates its Clients, and "end" after it has destroyed them.
+  usage,
+  ended  ///< A process has ended, for the reason in `outcome`.
 };
-inline constexpr std::array<std::string_view, 8> event_names{
-    "invoke", "result", "claim", "fault-begin", "fault-end", "applied", "seen", "ended"};
+inline constexpr std::array<std::string_view, 10> event_names{
+    "invoke",  "result", "claim",  "fault-begin", "fault-end",
+    "applied", "seen",   "survey", "usage",       "ended"};
 
-/// One line of a history. Which fields count depends on the event; the others keep their defaults.
+/// One line of a history. Each event uses some of the fields, and the others keep their defaults.
 struct Record {
   Event event{};
   Time at{};
-  int process = 0;  ///< never used twice, unlike a pid; of a fault: whom it hits, 0 for none
+  /// The number of a worker process, which unlike a pid is never reused. For a fault, the worker
+  /// that it hits, or 0.
+  int process = 0;
   int thread = 0;
-  /// Of an operation: unique in its process, and its result has the same. Of a fault, or of an applied update.
+  /// Identifies an operation within its process, or a fault. An `applied` record has the number of
+  /// the operation that sent the update.
   std::uint64_t number = 0;
-  std::string what{};       ///< which operation ("lock"), or which fault ("server-stop")
-  std::string name{};       ///< of the lock; of a fault: all it concerns, "a,b", "*" for every one
-  std::uint64_t hold = 0;   ///< the operation that acquired; of an applied update: its ledger
-  std::string outcome{};    ///< "ok", "busy", or the name of an error
-  std::uint64_t token = 0;  ///< fencing token; 0: none
-  Time expires_at{};        ///< what the library said
-  milliseconds duration{};  ///< of the lease; of a try_lock_for that is invoked: its patience
-  std::uint64_t permits = 1;  ///< how many may hold the lock at once, beside a hold like this one
-  std::string id{};           ///< of the holder in Redis; empty: not known
+  std::string what{};  ///< The operation, such as "lock", or the fault, such as "server-stop".
+  /// The name of the lock. For a fault, the families that it concerns, as "a,b", or "*" for all.
+  std::string name{};
+  /// The number of the operation that acquired the lock. For a job, the number of its call_once().
+  /// For an `applied` record, the number of the reading of the ledger.
+  std::uint64_t hold = 0;
+  std::string outcome{};    ///< "ok", "busy", or the name of an error.
+  std::uint64_t token = 0;  ///< The fencing token, or 0 without fencing.
+  Time expires_at{};        ///< The end of the lease, according to the library.
+  /// In a `result` or a `claim`, the longest lease that the holder has requested. In an `invoke`,
+  /// the argument of the call: the time limit of a wait, or the lease of an extension.
+  milliseconds duration{};
+  std::uint64_t permits = 1;  ///< How many holders the lock may have, including this one.
+  std::string id{};           ///< The holder's id in Redis, or empty if it is unknown.
 };
 
-/// Permits of a reading: it holds the lock together with any number of others.
+/// The `permits` of a read lock, which any number of readers may hold together.
 inline constexpr std::uint64_t any_number = std::numeric_limits<std::uint64_t>::max();
 
-/// Words with one space between them and a newline behind; an empty word is "-".
+/// Returns the part of a lock's name before the first '/', or else the whole name. Short-lived
+/// names such as "order/{7}12" form one family, and a fault concerns a family as a whole.
+[[nodiscard]] inline std::string family_of(const std::string& name) {
+  return name.substr(0, name.find('/'));
+}
+
+/// Returns whether `list`, whose items are separated by commas, contains `item`.
+[[nodiscard]] inline bool is_listed(const std::string& item, const std::string& list) {
+  return (',' + list + ',').find(',' + item + ',') != std::string::npos;
+}
+
+/// Appends `item` to `list`, whose items are separated by commas.
+inline void add_to_list(std::string& list, const std::string& item) {
+  list += (list.empty() ? "" : ",") + item;
+}
+
+/// Returns the fields, separated by spaces and followed by a newline. An empty text becomes "-".
 [[nodiscard]] inline std::string to_line(const Record& record) {
   const auto word = [](const std::string& text) { return text.empty() ? "-" : text; };
   const auto count = [](Time time) { return nanoseconds{time.time_since_epoch()}.count(); };
@@ -74,7 +105,7 @@ inline constexpr std::uint64_t any_number = std::numeric_limits<std::uint64_t>::
   return line.str();
 }
 
-/// The record of a line without its newline. Throws std::runtime_error if it is none.
+/// Parses a line without its newline. Throws std::runtime_error if the line is malformed.
 [[nodiscard]] inline Record from_line(std::string_view line) {
   Record record;
   std::string event, more;
@@ -96,8 +127,8 @@ inline constexpr std::uint64_t any_number = std::numeric_limits<std::uint64_t>::
   return record;
 }
 
-/// A process's own file of a history. Each record is one write(), so SIGKILL loses nothing that was
-/// written, and cuts at most the record that is being written.
+/// The file to which one process appends its records. Each record is one write(), so a SIGKILL can
+/// only truncate the record that is being written.
 class HistoryFile {
  public:
   explicit HistoryFile(const std::string& path)
@@ -108,7 +139,7 @@ class HistoryFile {
   HistoryFile& operator=(const HistoryFile&) = delete;
   ~HistoryFile() { ::close(descriptor_); }
 
-  /// By any thread.
+  /// May be called from any thread.
   void write(const Record& record) const {
     const auto line = to_line(record);
     if (::write(descriptor_, line.data(), line.size()) != static_cast<ssize_t>(line.size())) fail();
@@ -123,11 +154,11 @@ class HistoryFile {
 };
 
 struct History {
-  std::vector<Record> records;  ///< in the order of each file
-  std::size_t cut_lines = 0;    ///< last lines without their end: the process was killed meanwhile
+  std::vector<Record> records;  ///< File by file, in the order of their lines.
+  std::size_t cut_lines = 0;    ///< How many files end in a truncated line.
 };
 
-/// Adds the records of one file's text. Throws std::runtime_error at a line that is no record.
+/// Adds the records of one file's text. Throws std::runtime_error at a malformed line.
 inline void read_lines(std::string_view text, History& history) {
   while (!text.empty()) {
     const auto end = text.find('\n');
@@ -140,7 +171,7 @@ inline void read_lines(std::string_view text, History& history) {
   }
 }
 
-/// All files "*.history" of a folder.
+/// Reads all files "*.history" of a folder.
 [[nodiscard]] inline History read_history(const std::string& folder) {
   std::vector<std::filesystem::path> paths;
   for (const auto& entry : std::filesystem::directory_iterator{folder}) {

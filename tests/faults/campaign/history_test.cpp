@@ -1,4 +1,4 @@
-// A history is read as it was written, and refused if it cannot be true.
+// Tests that a history is read as it was written, and is refused if it contradicts itself.
 
 #include <cstddef>
 #include <utility>
@@ -17,6 +17,17 @@ using ::testing::HasSubstr;
 using ::testing::ThrowsMessage;
 
 TEST(History, ThatIsEmptyHasNothingToFind) { EXPECT_TRUE(check({}).findings.empty()); }
+
+TEST(History, IsCompleteUntilItsOldestRunningOperation) {
+  History history;
+  read_lines(
+      "invoke 1 1 0 5 lock a 0 - 0 0 0 1 -\n"
+      "ended 2 1 0 0 - - 0 killed 0 0 0 1 -\n"
+      "invoke 3 2 0 5 lock a 0 - 0 0 0 1 -\n"
+      "invoke 4 3 0 5 lock a 0 - 0 0 0 1 -\n",
+      history);
+  EXPECT_EQ(check(history.records).complete_until, Time{3ns});
+}
 
 Record all_fields() {
   return {Event::claim, Time{123ns},           1,          2,   3, "lock", "a", 4,

@@ -1,6 +1,8 @@
 #pragma once
 
-#include <atomic>
+#include <map>
+#include <set>
+#include <stop_token>
 #include <thread>
 
 #include <redis_lock/client.hpp>
@@ -13,64 +15,64 @@
 
 namespace redis_lock_test::campaign {
 
-/// Looks again and again who holds the locks in Redis, and writes it down. In a thread of its own, as a server that
-/// suffers may keep it waiting.
+/// Lists the held locks in Redis at intervals, and writes `seen` and `survey` records. It has its
+/// own thread, because a faulty server may keep it waiting.
 class HolderSampler {
  public:
-  /// `parameters`: of the URIs.
+  /// `parameters` are added to the URIs of the servers.
   HolderSampler(const Server& server, const std::string& parameters, const HistoryFile& history)
       : history_(history) {
-    std::istringstream uris{server.uri(Link::unix_socket)};
-    for (std::string uri; uris >> uri;) nodes_.emplace_back(uri + '?' + parameters);
-    for (const auto& name : lock_names()) {
-      if (server.has(role_of(name).kind)) names_.push_back(name);
-    }
-    thread_ = std::thread{[this] { run(); }};
-  }
-  ~HolderSampler() {
-    stopping_ = true;
-    thread_.join();
+    for (const auto& uri : server.uris(Link::unix_socket, parameters)) nodes_.emplace_back(uri);
+    thread_ = std::jthread{[this](const std::stop_token& stop) {
+      while (!stop.stop_requested()) {
+        survey();
+        std::this_thread::sleep_for(interval);
+      }
+    }};
   }
 
  private:
-  void run() {
-    while (!stopping_) {
-      for (const auto& node : nodes_) {
-        for (const auto& name : names_) sample(node, name);
+  static constexpr milliseconds interval{300};
+
+  void survey() {
+    Record record{Event::survey, steady_clock::now()};
+    std::size_t replies = 0;
+    std::map<std::string, std::size_t> nodes_with;  // by the name of a lock
+    for (const auto& node : nodes_) {
+      try {
+        for (const auto& name : sample(node)) ++nodes_with[name];
+        ++replies;
+      } catch (const redis_lock::Error&) {  // a fault has hit this node
       }
-      std::this_thread::sleep_for(100ms);
     }
+    const auto majority = nodes_.size() / 2 + 1;
+    if (replies < majority) return;
+    for (const auto& [name, count] : nodes_with) {
+      if (replies - count < majority) add_to_list(record.name, name);
+    }
+    history_.write(record);
   }
 
-  void sample(const redis_lock::Client& node, const std::string& name) {
-    using redis_lock::LockKind;
-    const auto kind = role_of(name).kind;
-    const auto asked = std::chrono::steady_clock::now();
-    std::vector<redis_lock::HeldLock> found;
-    try {
-      found = redis_lock::holders(node, name,
-                                  kind == Kind::lock          ? LockKind::lock
-                                  : kind == Kind::shared_lock ? LockKind::writing
-                                                              : LockKind::permit);
-    } catch (const redis_lock::Error&) {  // it suffers
-      return;
-    }
-    Record record{Event::seen, asked};
-    record.name = name;
-    record.duration = std::chrono::ceil<milliseconds>(std::chrono::steady_clock::now() - asked);
+  /// Records the holders on one node, and returns the names of their locks.
+  std::set<std::string> sample(const redis_lock::Client& node) {
+    Record record{Event::seen, steady_clock::now()};
+    const auto found = redis_lock::held_locks(node);
+    record.duration = std::chrono::ceil<milliseconds>(steady_clock::now() - record.at);
+    std::set<std::string> names;
     for (const auto& held : found) {
+      names.insert(held.name);
+      record.name = held.name;
       record.id = held.owner;
       record.process = process_of(held.owner);
-      record.permits = held.kind == LockKind::reading ? any_number : role_of(name).permits;
+      record.permits = held.kind == redis_lock::LockKind::reading ? any_number : 1;
       if (record.process != 0) history_.write(record);
     }
+    return names;
   }
 
   const HistoryFile& history_;
   std::vector<redis_lock::Client> nodes_;
-  std::vector<std::string> names_;
-  std::atomic<bool> stopping_{false};
-  std::thread thread_;
+  std::jthread thread_;
 };
 
 }  // namespace redis_lock_test::campaign

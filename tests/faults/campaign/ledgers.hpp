@@ -8,23 +8,25 @@
 
 namespace redis_lock_test::campaign {
 
-/// The lists in Redis to which guarded updates are appended: read into the history before they go.
+/// Copies the ledgers into the history. A ledger is the list in Redis to which the holders of one
+/// lock append their guarded updates. It must be read before a fault deletes it, and at the end.
 class Ledgers {
  public:
-  /// `redis` says which server has the ledger of a lock.
-  Ledgers(std::function<Redis&(const std::string& name)> redis, const HistoryFile& history)
-      : redis_(std::move(redis)), history_(history), names_(lock_names()) {}
+  /// `redis` returns a connection to the server that has a lock's ledger.
+  Ledgers(std::function<Redis&(const std::string& name)> redis, int database,
+          const HistoryFile& history)
+      : redis_(std::move(redis)), database_(database), history_(history), names_(lock_names()) {}
 
-  /// Reads all. If the server keeps them, the next reading has a new number nevertheless.
+  /// Reads all ledgers. Each call gives its records a new number in Record::hold.
   void read() {
     ++number_;
     for (const auto& name : names_)
-      write(name, redis_(name).command("LRANGE", ledger_of(name), 0, -1));
+      write(name, server_of(name).command("LRANGE", ledger_of(name), 0, -1));
   }
 
-  /// Reads all and runs FLUSHALL, in one step. Where there is one server.
+  /// Reads all ledgers and runs FLUSHALL, atomically. Works only with a single server.
   void read_and_flush() {
-    auto& redis = redis_(names_.front());
+    auto& redis = server_of(names_.front());
     redis.command("MULTI");
     for (const auto& name : names_) redis.command("LRANGE", ledger_of(name), 0, -1);
     redis.command("FLUSHALL");
@@ -35,6 +37,12 @@ class Ledgers {
   }
 
  private:
+  [[nodiscard]] Redis& server_of(const std::string& name) const {
+    auto& redis = redis_(name);
+    if (database_ != 0) redis.command("SELECT", database_);
+    return redis;
+  }
+
   [[noreturn]] static void refuse(const Reply& reply) {
     throw std::runtime_error("the ledgers could not be read: " + reply.text);
   }
@@ -56,6 +64,7 @@ class Ledgers {
   }
 
   const std::function<Redis&(const std::string& name)> redis_;
+  const int database_;
   const HistoryFile& history_;
   const std::vector<std::string> names_;
   std::uint64_t number_ = 0;

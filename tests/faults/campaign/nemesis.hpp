@@ -10,19 +10,20 @@
 
 namespace redis_lock_test::campaign {
 
-/// How long the servers may take to get over what was done to them.
-// Sentinel rests for 30 s (TILT) each time that a busy machine makes it late.
+/// How long the servers may take to recover from the last fault. Sentinel pauses for 30 s (TILT)
+/// each time that a busy machine delays it.
 inline constexpr auto longest_recovery = 180s;
 
-/// Does harm, several kinds at a time, as the seed says. In the thread that started server and fleet,
-/// as both die with it.
+/// The fault injector. It chooses faults at random, several of which may overlap, records them in
+/// the history, and repairs them. It must run on the thread that started the servers and the
+/// workers, because a process that it restarts is killed when that thread ends.
 class Nemesis {
  public:
   struct Victims {
     Server& server;
     Fleet& fleet;
     Ledgers& ledgers;
-    const Board& board;
+    Board& board;
     WallClock& workers_clock;
   };
 
@@ -44,51 +45,85 @@ class Nemesis {
     watch_.join();
   }
 
-  /// Until then; everything is repaired when this returns. Ends early when `interrupted`. Throws
-  /// std::runtime_error when the servers do not get over it.
-  void rage_until(Time end_of_rage, const std::atomic<bool>& interrupted) {
-    auto next = steady_clock::now() + 500ms;  // the workers shall be at it
+  /// Injects faults until `end`, or until `should_stop()` returns true. Then repairs all faults,
+  /// and waits until the servers have recovered, unless `interrupted` is set. Throws
+  /// std::runtime_error if the servers do not recover.
+  void inject_until(Time end, const std::function<bool()>& should_stop,
+                    const std::atomic<bool>& interrupted) {
+    auto next = steady_clock::now() + 500ms;  // lets the workers begin to contend
     for (;;) {
       const auto now = steady_clock::now();
-      const bool over = now >= end_of_rage || interrupted;
+      if (now < end && should_stop()) end = now;
+      const bool over = now >= end || interrupted;
       repair_due(over ? now + 1h : now);
       if (interrupted || (over && harms_.empty() && victims_.server.is_well())) return;
-      if (now >= end_of_rage + longest_recovery)
-        throw std::runtime_error("the servers do not get over the harm");
+      if (now >= end + longest_recovery)
+        throw std::runtime_error("the servers have not recovered from the faults");
       victims_.fleet.maintain();
       if (!over && now >= next) {
         strike();
         next = steady_clock::now() + draw_gap();
       }
+      if (!over) do_routine();
       watch();
-      std::this_thread::sleep_for(5ms);
+      std::this_thread::sleep_for(20ms);
     }
   }
 
-  /// To be called all the time, also when no more harm is done.
+  /// Records the faults that the servers have been observed to have. Call it regularly, even after
+  /// the last injected fault.
   void watch() {
+    const auto before = steady_clock::now();
     for (const auto& noticed : victims_.server.watch()) noticed.write_to(history_, ++faults_);
+    // Only running servers are polled. If those reply late, the machine is too busy to run them.
+    if (const Span poll{before, steady_clock::now()}; poll.length() > longest_delay)
+      Noticed{"machine-stall", "*", poll}.write_to(history_, ++faults_);
   }
 
-  /// The victim that a worker is.
+  /// Returns the Harm::victim that stands for a worker.
   [[nodiscard]] static std::string worker_named(int slot) { return "slot-" + std::to_string(slot); }
 
  private:
-  /// Harm that is not over yet.
+  /// A longer delay of the campaign's own threads counts as a stall of the machine.
+  static constexpr milliseconds longest_delay{250};
+
+  /// A fault that has not been repaired yet.
   struct Begun {
     Harm harm;
     Record record;
   };
 
-  /// The next fault: often one that meets whoever holds or waits right now. One whose victim is busy with
-  /// another is left out.
+  /// Injects one random fault. If its victim cannot bear a fault now, tries another.
   void strike() {
     if (auto& first = kinds_.essential; !first.empty() && do_harm(first)) return first.clear();
+    if (!kinds_.early.empty() && has_a_wait_just_begun() && dice_.draw(1, 3) == 1 &&
+        do_harm(dice_.one_of(kinds_.early)))
+      return;
     for (int attempt = 0; attempt < 20; ++attempt) {
       if (do_harm(dice_.one_of(dice_.draw(1, 5) <= 2 ? kinds_.aimed : kinds_.all))) return;
     }
   }
 
+  /// Injects the next routine fault if it is due, and if the servers can bear it.
+  void do_routine() {
+    const auto& kinds = kinds_.routine;
+    if (kinds.empty() || steady_clock::now() < next_routine_at_ || !is_free(the_servers)) return;
+    const bool has_begun = do_harm(kinds[routines_ % kinds.size()]);
+    if (has_begun) ++routines_;
+    next_routine_at_ = steady_clock::now() + (has_begun ? dice_.draw_time(15s, 25s) : 500ms);
+  }
+
+  /// Returns whether a new Client has queued for a lock, and has not sent its first probe yet.
+  [[nodiscard]] bool has_a_wait_just_begun() const {
+    for (std::size_t slot = 0; slot < roles().size(); ++slot) {
+      if (roles()[slot].workload != Workload::command) continue;
+      const auto age = steady_clock::now() - victims_.board.doing_since[slot][0].load();
+      if (victims_.board.doing[slot][0] == Doing::waiting && age > 200ms && age < 1s) return true;
+    }
+    return false;
+  }
+
+  /// Injects a fault of this kind, and returns true. Returns false if that is not possible now.
   bool do_harm(const std::string& kind) {
     if (kind == "holder-stop" || kind == "holder-kill") return harm_worker(kind, Doing::holding);
     if (kind == "waiter-stop" || kind == "waiter-kill") return harm_worker(kind, Doing::waiting);
@@ -115,7 +150,8 @@ class Nemesis {
       harm.strike = [&fleet, slot, most] { fleet.limit_descriptors(slot, most); };
       harm.repair = [&fleet, slot] { fleet.limit_descriptors(slot, RLIM_INFINITY); };
     } else {
-      const auto lease = role.lease_at(victims_.board.round_trip);
+      const auto lease =
+          role.has_short_lived_names() ? job_lease : role.lease_at(victims_.board.round_trip);
       const bool past_its_lease = role.lease <= 1s || dice_.draw(1, 5) == 1;
       harm.due += doing == Doing::holding && past_its_lease
                       ? dice_.draw_time(lease, lease + std::max(lease / 4, milliseconds{400}))
@@ -130,14 +166,18 @@ class Nemesis {
   bool harm_server(const std::string& kind) {
     const auto slot = slot_that_is(Doing::holding);
     const auto& role = roles()[static_cast<std::size_t>(std::max(slot, 0))];
-    const auto harm =
-        victims_.server.harm({kind, dice_.one_of(role.names), victims_.ledgers, dice_});
+    const auto name = dice_.one_of(role.has_short_lived_names() ? lock_names() : role.names);
+    auto harm = victims_.server.harm({kind, name, victims_.ledgers, dice_, victims_.board});
     if (!harm || !is_free(harm->victim)) return false;
+    if (dice_.draw(1, 10) == 1) harm->peak = std::max<milliseconds>(harm->peak, 1s);
+    auto& peak_until = victims_.board.peak_until;
+    peak_until = std::max(peak_until.load(), steady_clock::now() + harm->peak);
     begin(*harm, kind);
     return true;
   }
 
-  /// All that use it; what the library promises does not depend on it, so it concerns no lock.
+  /// Moves the wall clock of all workers with Role::moved_clock. No promise of the library depends
+  /// on that clock, so the fault concerns no lock.
   void move_workers_clock() {
     const auto by =
         dice_.draw(0, 1) == 0 ? dice_.draw_time(10ms, 5000ms) : dice_.draw_time(1h, 24h);
@@ -147,7 +187,7 @@ class Nemesis {
           "client-clock");
   }
 
-  /// Written down before anything is done.
+  /// Records the fault, and then injects it. In this order, its span covers all of its effects.
   void begin(const Harm& harm, const std::string& kind) {
     Record record{Event::fault_begin, steady_clock::now(), harm.process};
     record.number = ++faults_;
@@ -178,8 +218,16 @@ class Nemesis {
                         [&](const Begun& begun) { return begun.harm.victim == victim; });
   }
 
-  /// A worker of which a thread does so right now; -1 if none does for a while.
+  /// Returns the slot of a random worker that has a thread in the state `doing`, and has no fault.
+  /// Returns -1 if there is no such worker within 200 ms.
   [[nodiscard]] int slot_that_is(Doing doing) {
+    // The service nearly always holds a lock. If it were hit that often, it would never be
+    // undisturbed. A command may exit at any moment, and so is never hit.
+    const auto may_hit = [includes_service = dice_.draw(1, 4) == 1](int slot) {
+      const auto& role = roles()[static_cast<std::size_t>(slot)];
+      return role.workload != Workload::command &&
+             (includes_service || !role.has_short_lived_names());
+    };
     std::vector<int> found;
     const auto look = [&] {
       for (int slot = 0; slot < victims_.fleet.size(); ++slot) {
@@ -187,7 +235,8 @@ class Nemesis {
         const auto holds = std::count(std::begin(threads), std::end(threads), Doing::holding);
         const auto does = std::count(std::begin(threads), std::end(threads), doing);
         const bool fits = does > 0 && (doing == Doing::holding || holds == 0);
-        if (fits && victims_.fleet.runs(slot) && is_free(worker_named(slot))) found.push_back(slot);
+        if (fits && may_hit(slot) && victims_.fleet.runs(slot) && is_free(worker_named(slot)))
+          found.push_back(slot);
       }
       return !found.empty();
     };
@@ -195,7 +244,8 @@ class Nemesis {
     return dice_.one_of(found);
   }
 
-  /// Bursts, and now and then a time without any, in which the checker may ask for more.
+  /// Returns the time until the next fault. Faults come in bursts, between which the checker can
+  /// apply its stricter rules.
   [[nodiscard]] milliseconds draw_gap() {
     const auto kind = dice_.draw(1, 100);
     if (kind <= 66) return dice_.draw_time(50ms, 600ms);
@@ -203,13 +253,17 @@ class Nemesis {
     return dice_.draw_time(8000ms, 11'000ms);
   }
 
-  /// Notices when this machine did not run anybody for a while: then nobody is to blame.
+  /// Records a "machine-stall" whenever this thread is delayed, so that the library is not blamed
+  /// for the delays of a busy machine. The delays of several wake-ups are added up, because a
+  /// reconnect also takes several.
   void watch_the_machine() {
+    constexpr int wake_ups = 10;
+    constexpr auto interval = 20ms;
     auto before = steady_clock::now();
     while (!stopping_) {
-      std::this_thread::sleep_for(20ms);
+      for (int i = 0; i < wake_ups; ++i) std::this_thread::sleep_for(interval);
       const auto now = steady_clock::now();
-      if (now - before > 250ms)
+      if (now - before > wake_ups * interval + longest_delay)
         Noticed{"machine-stall", "*", {before, now}}.write_to(history_, ++faults_);
       before = now;
     }
@@ -218,8 +272,10 @@ class Nemesis {
   Victims victims_;
   const HistoryFile& history_;
   SeededRandom dice_;
-  Kinds kinds_;  // the essential one is empty once it has come
+  Kinds kinds_;  // `essential` is cleared once that fault has been injected
   std::atomic<std::uint64_t> faults_{0};
+  std::size_t routines_ = 0;  // how many routine faults have been injected
+  Time next_routine_at_ = steady_clock::now() + 5s;
   std::vector<Begun> harms_;
   std::atomic<bool> stopping_{false};
   std::thread watch_;

@@ -8,12 +8,12 @@
 
 namespace redis_lock_test::campaign {
 
-/// Notices when a replica becomes a master, and what may be lost by it: what was done since the instant
-/// up to which the replica had everything. The nemesis may kill or freeze any of the members; poll() asks
-/// those that run.
+/// Detects when a replica becomes a master, and works out which writes may be lost. Those are the
+/// writes since the last time at which the replica was seen to have all of its master's data. Any
+/// member may be killed or paused: poll() only queries those that run.
 class Replication {
  public:
-  /// All of them run, and the replicas are connected to their masters.
+  /// All members must run, and the replicas must be connected to their masters.
   explicit Replication(Members& members) : members_(members), states_(members.size()) {
     for (Index i = 0; i < members_.size(); ++i)
       states_[i].is_master = members_.member(i).is_master();
@@ -21,15 +21,18 @@ class Replication {
     (void)poll();
   }
 
-  /// Until the old master has become a replica, it may go on by itself. So may one of two replicas that took its place at once.
+  /// A change of master. Its span lasts until there is only one master again, because the old
+  /// master may keep serving clients. So may a second replica that was promoted at the same time.
   struct Promotion {
     Index old_master = 0, new_master = 0;
     Span span{};
   };
-  /// Asks all that run; the promotions that are over since the last time.
+  /// Queries the running members, and returns the promotions that have finished since the last
+  /// call.
   [[nodiscard]] std::vector<Promotion> poll() {
     latest_poll_ = steady_clock::now();
-    // Masters first: what a replica has is compared with what its master had written before.
+    // Masters come first, so that a replica's offset is compared with an earlier offset of its
+    // master.
     for (const bool masters : {true, false}) {
       for (Index i = 0; i < members_.size(); ++i) {
         if (members_.member(i).is_running() && states_[i].asked < latest_poll_ &&
@@ -43,7 +46,8 @@ class Replication {
                               return state.asked >= latest_poll_;
                             });
     if (!is_settled) unsettled_ = latest_poll_;
-    // An old master may have its place back before it was seen without it. Then all is over some time later.
+    // An old master may be promoted again before a poll has seen it as a replica. Its promotion
+    // then ends once the roles have been stable for a while.
     const bool is_long_settled = latest_poll_ - unsettled_ > 3s;
     std::vector<Promotion> over;
     const auto is_over = [&](Promotion& promotion) {
@@ -58,7 +62,7 @@ class Replication {
     return over;
   }
 
-  /// No promotion under way, and all that is written arrives at all replicas.
+  /// Returns whether all members run, no promotion is in progress, and no replica lags.
   [[nodiscard]] bool is_well() const {
     if (!open_.empty()) return false;
     for (Index i = 0; i < members_.size(); ++i) {
@@ -68,8 +72,16 @@ class Replication {
     return true;
   }
 
+  /// Returns the time before which no promotion begins that poll() has yet to return.
+  [[nodiscard]] Time watched_until() const {
+    auto until = latest_poll_;
+    for (const auto& state : states_) until = std::min(until, state.complete);
+    for (const auto& promotion : open_) until = std::min(until, promotion.span.begin);
+    return until;
+  }
+
   [[nodiscard]] bool is_master(Index index) const { return states_.at(index).is_master; }
-  /// Who has been promoted in the place of this one, which may not know it yet.
+  /// Returns the replica that is replacing `master`, which may not know of that yet.
   [[nodiscard]] std::optional<Index> successor_of(Index master) const {
     for (const auto& promotion : open_) {
       if (promotion.old_master == master) return promotion.new_master;
@@ -77,7 +89,7 @@ class Replication {
     return std::nullopt;
   }
 
-  /// The members that follow this one.
+  /// Returns the members that replicate `master`.
   [[nodiscard]] std::vector<Index> replicas_of(Index master) const {
     std::vector<Index> replicas;
     for (Index i = 0; i < states_.size(); ++i) {
@@ -87,13 +99,13 @@ class Replication {
   }
 
  private:
-  /// What a member said last.
+  /// A member's latest reply to INFO.
   struct State {
     bool is_master = false;
-    Index master = 0;      ///< of a replica
-    long long offset = 0;  ///< how much it has of all that was ever written
-    Time asked{};          ///< when it said so
-    Time complete{};       ///< it has all that was written until then
+    Index master = 0;      ///< The master of a replica.
+    long long offset = 0;  ///< The replication offset.
+    Time asked{};          ///< When the request was sent.
+    Time complete{};       ///< The member has all writes before this time.
   };
 
   void ask(Index index) {
@@ -119,7 +131,7 @@ class Replication {
                            state.offset >= master.offset;
       if (has_all) state.complete = master.asked;
     } catch (const std::runtime_error&) {
-      // Its connection was closed, as happens when a master is made a replica: the next time, then.
+      // Sentinel closes the connections of a master that it demotes. The next poll reconnects.
     }
   }
 
@@ -130,10 +142,10 @@ class Replication {
 
   Members& members_;
   std::vector<State> states_;
-  std::size_t masters_ = 0;  ///< how many there are when all is well
+  std::size_t masters_ = 0;  ///< The number of masters without a fault.
   std::vector<Promotion> open_;
   Time latest_poll_{};
-  Time unsettled_{};  ///< when one was last seen away, or too many masters
+  Time unsettled_{};  ///< When a member was last down, or there were too many masters.
 };
 
 }  // namespace redis_lock_test::campaign

@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# Runs the fault campaign for long, and says what it found:
-#   tests/faults/campaign/run.sh [seconds] [seed] [servers] [delay] [first]     1200 seconds on one server unless told
-# Servers: one, address (a primary and a replica that change places behind one address),
-# sentinel (a master, two replicas, three sentinels), cluster (three masters, three replicas),
-# quorum (five masters, and QuorumLock in the place of Lock). With a delay, each of them is a round trip of so many
-# milliseconds away from the others and from the clients, but for the first if you say so; this needs root.
-# Processes contend for locks while a nemesis does harm to them, their connections and their server; a checker
-# then reads what each of them wrote down. Exits with 0 if nothing was violated. The servers are private ones.
-# A seed fixes what the nemesis chooses, not what the scheduler does.
-# On Debian 12 it installs what is missing first (as root, or through sudo).
+# Builds and runs the fault campaign, and prints the violations that it finds:
+#   tests/faults/campaign/run.sh [seconds] [seed] [servers] [delay] [first]
+# By default it runs for 1200 seconds, from a new seed, on one server. The layouts of the servers are:
+#   one       a single Redis
+#   address   a master and a replica that swap roles behind one address
+#   sentinel  a master, two replicas and three sentinels
+#   cluster   three masters and three replicas
+#   quorum    five independent nodes, with QuorumLock instead of Lock
+# `delay` is the round trip between all servers and clients, in milliseconds, and needs root. The word `first` exempts
+# the first server from that delay. A seed fixes the random choices, but not the scheduling of the threads.
+# Exits with 0 if there is no violation. The campaign starts its own servers. On Debian 12, the script first installs
+# missing packages, as root or through sudo.
 set -euo pipefail
 
 cd "$(dirname "$0")/../../.."

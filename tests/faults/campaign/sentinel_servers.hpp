@@ -10,13 +10,15 @@ namespace redis_lock_test::campaign {
 /// A master with two replicas, and three sentinels that watch over them.
 class SentinelServers final : public ReplicatedServers<SentinelFleet> {
  public:
-  SentinelServers() : ReplicatedServers({"sentinel-stop"}, sentinel_down_after) {}
+  explicit SentinelServers(const Setup& setup)
+      : ReplicatedServers(setup, FleetPasswords{setup.password, ""}, {{"sentinel-stop"}, {}},
+                          sentinel_down_after) {}
 
   [[nodiscard]] Redis& redis(const std::string&) override {
     return fleet_.member(master()).redis();
   }
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {
-    const auto& [kind, name, ledgers, dice] = occasion;
+    const auto& [kind, name, ledgers, dice, board] = occasion;
     if (kind == "replica-stop") return stop_replica(dice);
     if (kind == "sentinel-stop") {
       auto& sentinel = fleet_.sentinel(static_cast<Index>(dice.draw(0, 2)));
@@ -34,7 +36,7 @@ class SentinelServers final : public ReplicatedServers<SentinelFleet> {
       return replacement("*", [this, replica] { fleet_.replace(replica); });
     }
     auto harm = harm_master(occasion, index, "*");
-    if (kind == "master-kill") {  // it knows nothing of its successor
+    if (kind == "master-kill") {  // after its restart, it must be told of the new master
       harm.repair = [this, index] {
         auto& successor = fleet_.member(*replication_.successor_of(index));
         fleet_.member(index).revive();

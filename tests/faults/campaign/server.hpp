@@ -13,28 +13,59 @@
 
 namespace redis_lock_test::campaign {
 
-/// One thing that the nemesis does, and how it ends.
+/// A fault that is ready to be injected, together with its repair.
 struct Harm {
-  std::string victim;  ///< meets no other harm meanwhile
-  std::string names;   ///< of the locks that it concerns: "a,b", or "*"
-  std::function<void()> strike{};
-  Time due = steady_clock::now();   ///< when it is repaired
-  std::function<bool()> may_end{};  ///< asked again and again: also not before this is true
-  std::function<void()> repair{};
-  int process = 0;  ///< whom it hits, if that is a worker
+  std::string victim;  ///< What the fault hits. A victim suffers only one fault at a time.
+  std::string names;   ///< The families of locks that are affected, as "a,b", or "*" for all.
+  std::function<void()> strike{};  ///< Injects the fault.
+  Time due = steady_clock::now();  ///< The earliest time of the repair.
+  /// If set, it is polled from `due` on, and the repair waits until it returns true.
+  std::function<bool()> may_end{};
+  std::function<void()> repair{};  ///< Ends the fault. Null if there is nothing to undo.
+  int process = 0;                 ///< The worker that the fault hits, or 0.
+  milliseconds peak{};             ///< For how long a peak of requests accompanies the fault.
 };
 
-/// The victim of all that the servers cannot bear more than one of at a time.
+/// The victim of the faults of which the servers can bear only one at a time.
 inline const std::string the_servers = "servers";
 
-/// The kinds of faults that servers can suffer.
+/// The names of the kinds of faults that a layout can suffer.
 struct Kinds {
   std::vector<std::string> all;
-  std::vector<std::string> aimed;  ///< come often, as they hit whoever holds a lock
-  std::string essential{};         ///< comes first: a short run proves nothing without it
+  std::vector<std::string> aimed;  ///< The kinds that are injected more often.
+  std::string essential{};         ///< The kind that comes first, so that a short run includes it.
+  std::vector<std::string> early{};    ///< The kinds that are aimed at the first second of a wait.
+  std::vector<std::string> routine{};  ///< The kinds that come in turn, at regular intervals.
 };
 
-/// A fault that is over: what servers did of themselves, or in answer to harm.
+/// The settings by which servers in production differ from a default Redis.
+struct Setup {
+  std::string password;  ///< Empty if the servers have none.
+  int database = 0;
+  std::string key_namespace;  ///< Empty if the workers use none.
+
+  /// Chooses at least one of the three settings. A cluster gets no database other than 0.
+  [[nodiscard]] static Setup of_seed(std::uint64_t seed, bool is_cluster) {
+    const auto choice = seed % 7 + 1;  // one bit for each setting
+    Setup setup;
+    if ((choice & 1) != 0) setup.key_namespace = "shop:prod";
+    if ((choice & 2) != 0 && !is_cluster) setup.database = 3;
+    if ((choice & 4) != 0 || (choice == 2 && is_cluster)) setup.password = "secret";
+    return setup;
+  }
+
+  /// Returns the URI parameters for the database and the namespace.
+  [[nodiscard]] std::string parameters() const {
+    return "db=" + std::to_string(database) +
+           (key_namespace.empty() ? "" : "&namespace=" + key_namespace);
+  }
+  /// Returns the Redis key that the library makes of `name`.
+  [[nodiscard]] std::string key(const std::string& name) const {
+    return key_namespace.empty() ? name : key_namespace + ':' + name;
+  }
+};
+
+/// A fault that the campaign has observed but not injected, such as the promotion of a replica.
 struct Noticed {
   std::string kind, names;
   Span span;
@@ -51,50 +82,67 @@ struct Noticed {
   }
 };
 
-/// What the locks are on: one Redis, or several that belong together; and the harm that can come to it.
-/// For the thread that made it.
+/// A layout of servers, such as one Redis or a cluster, with the faults that it can suffer.
+///
+/// To add a fault, add it to fault_kinds.hpp and to the Kinds of each layout that can suffer it,
+/// and return its Harm from harm(). Only the thread that created a Server may use it.
 class Server {
  public:
-  explicit Server(Kinds kinds) : kinds_(std::move(kinds)) {}
+  Server(Setup setup, Kinds kinds) : setup_(std::move(setup)), kinds_(std::move(kinds)) {
+    for (auto* const list : {&kinds_.all, &kinds_.aimed})
+      list->insert(list->end(), {"disk-full", "memory-full", "replicas-missing"});
+  }
   Server(const Server&) = delete;
   Server& operator=(const Server&) = delete;
   virtual ~Server() = default;
 
+  [[nodiscard]] const Setup& setup() const { return setup_; }
   [[nodiscard]] const Kinds& kinds() const { return kinds_; }
 
-  /// How the workers with this link reach it: without parameters; all servers of a quorum, with a
-  /// space between them.
-  [[nodiscard]] virtual std::string uri(Link link) const = 0;
+  /// Returns the URI of each Client of a worker, with the Setup and with `parameters`. There is one
+  /// Client, or one for each node of a quorum.
+  [[nodiscard]] std::vector<std::string> uris(Link link, const std::string& parameters) const {
+    auto all = plain_uris(link);
+    for (auto& uri : all) uri += '?' + setup_.parameters() + '&' + parameters;
+    return all;
+  }
 
-  /// Can it have what a role contends for?
+  /// Returns whether the layout supports this class of lock.
   [[nodiscard]] virtual bool has(Kind) const { return true; }
 
-  /// For the nemesis' own commands: the server that has this lock. While it runs.
+  /// Returns the campaign's own connection to the server of the lock `name`. That server must run.
   [[nodiscard]] virtual Redis& redis(const std::string& name) = 0;
 
-  /// What harm is to be done to.
+  /// The arguments of harm().
   struct Occasion {
     const std::string& kind;
-    const std::string& name;  ///< a lock that somebody holds, most likely
+    const std::string& name;  ///< One of lock_names(), which is probably held now.
     Ledgers& ledgers;
     SeededRandom& dice;
+    const Board& board;
   };
-  /// Nothing is done yet. No Harm: it could not bear it now.
+  /// Prepares a fault without injecting it. Returns nothing if the servers cannot bear it now.
   [[nodiscard]] virtual std::optional<Harm> harm(const Occasion& occasion) = 0;
 
-  /// Looks after it; called all the time.
+  /// Polls the servers, and returns the faults that have been observed since the previous call.
   [[nodiscard]] virtual std::vector<Noticed> watch() { return {}; }
+  /// Returns the time before which no fault begins that watch() has yet to return.
+  [[nodiscard]] virtual Time watched_until() const { return steady_clock::now(); }
 
-  /// Has it got over all harm?
+  /// Returns whether the servers have recovered from all faults.
   [[nodiscard]] virtual bool is_well() { return true; }
 
  private:
-  const Kinds kinds_;
+  /// Returns the URIs for uris(), with the password but without parameters.
+  [[nodiscard]] virtual std::vector<std::string> plain_uris(Link link) const = 0;
+
+  const Setup setup_;
+  Kinds kinds_;
 };
 
-/// Starts these servers: "one", "address", "sentinel", "cluster" or "quorum". `preloaded` is
-/// wall_clock.cpp, built.
-[[nodiscard]] std::unique_ptr<Server> start_servers(const std::string& kind,
+/// Starts the layout "one", "address", "sentinel", "cluster" or "quorum". `preloaded` is the path
+/// of the library that is built from wall_clock.cpp, and `wall_clock` is the offset that it reads.
+[[nodiscard]] std::unique_ptr<Server> start_servers(const std::string& layout, const Setup& setup,
                                                     const std::string& preloaded,
                                                     WallClock& wall_clock);
 

@@ -7,14 +7,14 @@
 
 namespace redis_lock_test::campaign {
 
-std::unique_ptr<Server> start_servers(const std::string& kind, const std::string& preloaded,
-                                      WallClock& wall_clock) {
-  if (kind == "one") return std::make_unique<OneServer>(preloaded, wall_clock);
-  if (kind == "address") return std::make_unique<AddressServers>();
-  if (kind == "sentinel") return std::make_unique<SentinelServers>();
-  if (kind == "cluster") return std::make_unique<ClusterServers>();
-  if (kind == "quorum") return std::make_unique<QuorumServers>(preloaded, wall_clock);
-  throw std::invalid_argument("there are no servers \"" + kind + '"');
+std::unique_ptr<Server> start_servers(const std::string& layout, const Setup& setup,
+                                      const std::string& preloaded, WallClock& wall_clock) {
+  if (layout == "one") return std::make_unique<OneServer>(setup, preloaded, wall_clock);
+  if (layout == "address") return std::make_unique<AddressServers>(setup);
+  if (layout == "sentinel") return std::make_unique<SentinelServers>(setup);
+  if (layout == "cluster") return std::make_unique<ClusterServers>(setup);
+  if (layout == "quorum") return std::make_unique<QuorumServers>(setup, preloaded, wall_clock);
+  throw std::invalid_argument("there are no servers \"" + layout + '"');
 }
 
 }  // namespace redis_lock_test::campaign

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <atomic>
+#include <chrono>
 #include <cstdlib>
 #include <string>
 #include <system_error>
@@ -11,7 +12,8 @@
 
 namespace redis_lock_test::campaign {
 
-/// A T, of atomics alone, that several processes have in common: a mapped file, which begins as zeros.
+/// A T in a mapped file, which several processes share. T must consist of atomics, and begins as
+/// zeros.
 template <class T>
 class SharedFile {
  public:
@@ -38,10 +40,11 @@ class SharedFile {
   T* value_ = nullptr;
 };
 
-/// By how many nanoseconds wall_clock.cpp moves a wall clock.
+/// The offset, in nanoseconds, that wall_clock.cpp adds to the wall clock.
 using WallClock = SharedFile<std::atomic<std::int64_t>>;
 
-/// While it lives, processes are started with their wall clock moved. `preloaded` is wall_clock.cpp, built.
+/// While this object exists, new child processes get a wall clock with the offset in the file
+/// `wall_clock`. `preloaded` is the library that is built from wall_clock.cpp.
 class MovedClock {
  public:
   MovedClock(const std::string& preloaded, const std::string& wall_clock) {
@@ -56,17 +59,33 @@ class MovedClock {
   }
 };
 
-inline constexpr int most_workers = 24;
-inline constexpr int most_threads = 4;
+inline constexpr int most_workers = 32;
+inline constexpr int most_threads = 5;
+
+/// Each short-lived name belongs to one of this many tenants, and has the hash tag of its tenant.
+inline constexpr std::size_t tenants = 96;
+/// On a cluster, the tenants have consecutive slots, beginning with this one. If their slots were
+/// scattered, a reshard would fragment the slot map, and each reconnect would cost much CPU time.
+inline constexpr int first_tenant_slot = 100;
 
 enum class Doing { something_else, waiting, holding };
 
-/// What the workers are about, for the nemesis to choose by; and whether they shall come to an end.
+/// The memory that the campaign shares with its workers.
 struct Board {
-  std::atomic<bool> finish;
-  std::atomic<int> connected;  ///< threads that have had an answer from their servers
-  std::atomic<std::chrono::milliseconds> round_trip;  ///< to the servers, at least
-  std::atomic<Doing> doing[most_workers][most_threads];
+  // Written by the campaign:
+  std::atomic<bool> finish;                           ///< Whether the workers should end.
+  std::atomic<std::chrono::milliseconds> round_trip;  ///< The delay of the network to the servers.
+  std::atomic<unsigned> hash_tags[tenants];  ///< The number that is the hash tag of each tenant.
+  std::atomic<unsigned> load;  ///< The percentage of the time in which the hot locks are used.
+  /// Until this time, the Workload::requests runs without pauses.
+  std::atomic<std::chrono::steady_clock::time_point> peak_until;
+
+  // Written by the workers, so that faults can be aimed:
+  std::atomic<int> connected;  ///< The number of threads that have completed their first turn.
+  std::atomic<Doing> doing[most_workers][most_threads];  ///< The state of each thread, by slot.
+  /// When each thread entered its present state.
+  std::atomic<std::chrono::steady_clock::time_point> doing_since[most_workers][most_threads];
+  std::atomic<std::size_t> latest_tenant;  ///< The tenant of the short-lived name acquired last.
 };
 
 }  // namespace redis_lock_test::campaign

@@ -7,7 +7,7 @@
 
 namespace redis_lock_test::campaign {
 
-/// From `begin` to `end`, with both.
+/// The time from `begin` to `end`, inclusive.
 struct Span {
   Time begin, end;
 
@@ -22,11 +22,12 @@ struct Span {
   }
 };
 
-/// Where at least `depth` of the spans meet, none of which ends before it begins; in order.
+/// Returns, in order, the times that at least `depth` spans cover. No span may end before it
+/// begins.
 [[nodiscard]] inline std::vector<Span> covered(const std::vector<Span>& spans, std::size_t depth) {
   std::vector<std::pair<Time, int>> edges;
   for (const auto& span : spans) {
-    edges.emplace_back(span.begin, -1);  // before an end at the same time
+    edges.emplace_back(span.begin, -1);  // sorts before an end at the same time
     edges.emplace_back(span.end, 1);
   }
   std::sort(edges.begin(), edges.end());
@@ -39,7 +40,7 @@ struct Span {
   return found;
 }
 
-/// The union of spans, none of which ends before it begins.
+/// A union of spans. No span may end before it begins.
 class Spans {
  public:
   explicit Spans(std::vector<Span> spans = {}) {
@@ -61,7 +62,7 @@ class Spans {
     return first != merged_.end() && first->meets(span);
   }
 
-  /// Calls `visit` with each that meets `span`; in order.
+  /// Calls `visit` with each merged span that overlaps `span`, in order.
   template <class Visit>
   void visit_those_that_meet(const Span& span, Visit&& visit) const {
     for (auto at = first_that_ends_after(span.begin); at != merged_.end() && at->begin <= span.end;
@@ -70,20 +71,20 @@ class Spans {
     }
   }
 
-  /// How much of `span` is in the union.
+  /// Returns how much of `span` is in the union.
   [[nodiscard]] nanoseconds shared_with(const Span& span) const {
     nanoseconds sum{};
     visit_those_that_meet(span, [&](const Span& one) { sum += one.shared_with(span).length(); });
     return sum;
   }
 
-  /// The end of the last span that is over at `time`; the smallest Time if there is none.
+  /// Returns the end of the last span that ends before `time`, or Time::min() if there is none.
   [[nodiscard]] Time last_end_before(Time time) const {
     const auto next = first_that_ends_after(time);
     return next == merged_.begin() ? Time::min() : std::prev(next)->end;
   }
 
-  /// What of `whole` is not in the union; in order.
+  /// Returns, in order, the parts of `whole` that are not in the union.
   [[nodiscard]] std::vector<Span> gaps(const Span& whole) const {
     std::vector<Span> gaps;
     auto from = whole.begin;

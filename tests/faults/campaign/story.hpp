@@ -19,8 +19,10 @@ namespace redis_lock_test::campaign {
   return parts;
 }
 
-/// One step of a history, such as "2 acquires 50-60 token=7": what a process does, from when to when. A range does the same:
-/// "1..9 shares 0-100". A fault has no process: "reset 20-30 of=a,b". Times are milliseconds since the beginning.
+/// One step of a history, such as "2 acquires 50-60 token=7". It has a process, a verb, one or two
+/// times in milliseconds, and options. A range such as "1..9" repeats the step for each process. A
+/// fault has its kind instead of the process and the verb, as in "reset 20-30 of=a,b". The option
+/// `of` names the locks, and is "a" by default for a process, and all locks for a fault.
 struct Step {
   explicit Step(const std::string& text) {
     std::istringstream words{text};
@@ -51,20 +53,21 @@ struct Step {
 
   std::string subject, verb;
   milliseconds from{}, to{};
-  bool returns = false;  // there is a second time
+  bool returns = false;  // whether the step has a second time
   std::map<std::string, std::string> options;
 };
 
-/// A history that a test writes down.
+/// Builds the records of a history from Steps, for the tests of the checker.
 class Story {
  public:
   Story() { tell(Step{"99 ends 0 outcome=finished"}); }
 
   void tell(const Step& step) {
-    if (step.subject == "way") {
-      bounds_.longest_way = step.from;
+    if (step.subject == "quorum") {
+      bounds_.is_quorum = true;
       return;
     }
+    if (step.subject == "surveys") return survey(step);
     if (step.verb.empty()) return harm(step);
     const auto range = split(step.subject, "..");
     for (int process = std::stoi(range.front()); process <= std::stoi(range.back()); ++process)
@@ -83,12 +86,23 @@ class Story {
       acquire(process, step, step.to, step.permits());
     } else if (verb == "unlocks") {
       call(process, step, "unlock", step.from);
-    } else if (verb == "claims") {  // at `from`, that it has the lock until `to`
+    } else if (verb == "claims") {  // at `from`, expires_at() returns `to`
       auto claim = record(Event::claim, step.from, process, step);
       claim.hold = holds_[process];
       claim.expires_at = at(step.to);
       claim.duration = milliseconds{1000};
       records_.push_back(claim);
+    } else if (verb == "extends") {
+      call(process, step, "extend", step.from);
+    } else if (verb == "runs") {
+      run_job(process, step);
+    } else if (verb == "uses") {
+      auto usage = record(Event::usage, step.from, process, step);
+      usage.thread = 2;
+      usage.what = step.text("what", "connections");
+      usage.number = step.number("count", 0);
+      usage.outcome = step.text("outcome", "");
+      records_.push_back(usage);
     } else if (verb == "updates") {
       call(process, step, "guarded_eval", step.from);
       updates_[process] = number_;
@@ -100,7 +114,7 @@ class Story {
       records_.push_back(entry);
     } else if (verb == "calls") {
       call(process, step, "", step.from);
-    } else if (verb == "seen") {  // Redis is asked all the time; each time the id holds the lock
+    } else if (verb == "seen") {  // the id holds the lock in Redis from `from` until `to`
       for (const auto when : {step.from, step.to}) {
         auto seen = record(Event::seen, when, process, step);
         seen.id = step.text("id", "id");
@@ -130,14 +144,15 @@ class Story {
     call.expires_at = call.at + call.duration;
     records_.push_back(call);
   }
-  /// Calls an operation on what the process holds. It returns if the step has a second time.
+  /// Records an operation on the process's latest hold. The operation returns only if the step has
+  /// a second time.
   void call(int process, const Step& step, const std::string& usual, milliseconds from) {
     auto call = record(Event::invoke, from, process, step);
     call.number = ++number_;
     call.what = step.text("what", usual);
     call.hold = holds_[process];
     const auto all_of_it = std::to_string((step.to - from).count());
-    call.duration = milliseconds{std::stoll(step.text("patience", all_of_it))};
+    call.duration = milliseconds{std::stoll(step.text("lease", step.text("patience", all_of_it)))};
     records_.push_back(call);
     if (!step.returns) return;
     call.event = Event::result;
@@ -148,8 +163,38 @@ class Story {
     records_.push_back(call);
   }
 
+  /// Records a call_once() with a lease of 10 s, whose job begins immediately.
+  void run_job(int process, const Step& step) {
+    auto call = record(Event::invoke, step.from, process, step);
+    call.number = ++number_;
+    call.what = "call_once";
+    auto job = call;
+    job.number = ++number_;
+    job.what = "job";
+    job.hold = call.number;
+    for (auto operation : {call, job}) {
+      records_.push_back(operation);
+      if (!step.returns) continue;
+      operation.event = Event::result;
+      operation.at = at(step.to);
+      operation.duration = milliseconds{10'000};
+      operation.outcome = operation.what == "job" ? "ok" : step.text("outcome", "ok");
+      records_.push_back(operation);
+    }
+  }
+
+  /// Records one survey for each second of the step. The option `taken` lists the held locks.
+  void survey(const Step& step) {
+    for (auto time = step.from; time <= step.to; time += milliseconds{1000}) {
+      Record survey{Event::survey, at(time)};
+      survey.name = step.text("taken", "");
+      records_.push_back(survey);
+    }
+  }
+
   void harm(const Step& step) {
     auto fault = record(Event::fault_begin, step.from, 0, step);
+    fault.process = static_cast<int>(step.number("process", 0));
     fault.number = ++number_;
     fault.what = step.subject;
     fault.name = step.text("of", "*");

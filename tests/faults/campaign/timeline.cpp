@@ -12,19 +12,35 @@ using Key = std::pair<int, std::uint64_t>;  // process, number
   throw std::runtime_error("the history contradicts itself: " + complaint + ": " + to_line(record));
 }
 
+/// Returns until when `claim` promises the lock to the holder. A later or concurrent call of
+/// extend() with a shorter lease withdraws the promise, except for the time at which owns_lock()
+/// was true. The holder can still rely on most of the new lease, counted from that call.
+Time promised_by(const Record& claim, const Hold& hold) {
+  auto until = claim.expires_at;
+  for (const auto* const change : hold.lease_changes) {
+    if (!change->returned || change->span.end > claim.at)
+      until = std::min(until, change->span.begin + change->duration * 9 / 10);
+  }
+  return claim.event == Event::claim ? std::max(until, claim.at) : until;
+}
+
 }  // namespace
 
 bool Fault::concerns(const std::string& name) const {
-  return names == "*" || (',' + names + ',').find(',' + name + ',') != std::string::npos;
+  return names == "*" || is_listed(family_of(name), names);
 }
 
 Timeline::Timeline(const std::vector<Record>& records) {
   if (records.empty()) return;
-  whole = {records.front().at, records.front().at};
+  whole = {Time::max(), Time::min()};
   std::map<std::pair<std::string, std::string>, std::size_t> sighting_of;
   for (const auto& record : records) {
-    if (record.event == Event::applied) {
-      applied.push_back(record);
+    if (record.event == Event::applied || record.event == Event::survey ||
+        record.event == Event::usage) {
+      (record.event == Event::applied  ? applied
+       : record.event == Event::survey ? surveys
+                                       : usages)
+          .push_back(record);
       continue;
     }
     if (record.event == Event::seen) {
@@ -39,15 +55,16 @@ Timeline::Timeline(const std::vector<Record>& records) {
     whole.begin = std::min(whole.begin, record.at);
     whole.end = std::max(whole.end, record.at);
     if (record.event == Event::ended) ended[record.process] = record;
-    const bool tells_lease = record.event == Event::result || record.event == Event::claim;
-    if (tells_lease || record.event == Event::invoke) {
-      auto& lease = leases[record.name];
-      if (tells_lease) lease = std::max(lease, record.duration);
+    if (record.event == Event::result && record.hold == 0) {
+      auto& lease = locks[record.name].lease;
+      lease = std::max(lease, record.duration);
     }
   }
+  if (whole.end < whole.begin) whole = {};
   read_operations(records);
   read_faults(records);
   find_holds(records);
+  group_by_lock();
 }
 
 void Timeline::read_operations(const std::vector<Record>& records) {
@@ -78,7 +95,8 @@ void Timeline::read_faults(const std::vector<Record>& records) {
   for (const auto& record : records) {
     if (record.event == Event::fault_begin) {
       if (!open.emplace(record.number, faults.size()).second) contradict("begun twice", record);
-      faults.push_back({&fault_kind(record.what), record.name, {record.at, whole.end}});
+      faults.push_back(
+          {&fault_kind(record.what), record.name, record.process, {record.at, whole.end}});
     } else if (record.event == Event::fault_end) {
       const auto found = open.find(record.number);
       if (found == open.end()) contradict("the end of no fault", record);
@@ -94,15 +112,20 @@ void Timeline::find_holds(const std::vector<Record>& records) {
   for (const auto& operation : operations) {
     if (!operation.acquires() || !operation.succeeded()) continue;
     of_acquisition[{operation.process, operation.number}] = holds.size();
-    holds.push_back({&operation, nullptr, Time::min(), Time::min(), Time::min()});
+    holds.push_back({&operation});
   }
   const auto hold_of = [&](int process, std::uint64_t number) -> Hold* {
     const auto found = of_acquisition.find({process, number});
     return found == of_acquisition.end() ? nullptr : &holds[found->second];
   };
   for (const auto& operation : operations) {
-    if (!operation.unlocks()) continue;
-    if (auto* const hold = hold_of(operation.process, operation.hold)) hold->unlock = &operation;
+    auto* const hold = hold_of(operation.process, operation.hold);
+    if (!hold) continue;
+    if (operation.unlocks()) hold->unlock = &operation;
+    if (operation.what == "extend" && operation.duration > milliseconds::zero()) {
+      hold->lease_changes.push_back(&operation);
+      hold->longest_lease = std::max(hold->longest_lease, operation.duration);
+    }
   }
   for (const auto& record : records) {
     const bool claims = record.event == Event::claim || record.event == Event::result;
@@ -110,17 +133,30 @@ void Timeline::find_holds(const std::vector<Record>& records) {
     const auto number = record.hold != 0 ? record.hold : record.number;
     auto* const hold = hold_of(record.process, number);
     if (!hold) contradict("a claim without a hold", record);
-    hold->claimed_until = std::max(hold->claimed_until, record.expires_at);
+    hold->claimed_until = std::max(hold->claimed_until, promised_by(record, *hold));
     if (const auto from = record.expires_at - record.duration; from > hold->vouched_from) {
       hold->vouched_from = from;
-      hold->vouched_by = std::max(record.at, from);
+      hold->vouched_by = std::max({hold->vouched_by, record.at, from});
     }
-    if (record.event == Event::claim)
-      hold->claimed_until = std::max(hold->claimed_until, record.at);
+    // If the lease varies, an expiry time does not show when Redis has confirmed it.
+    if (!hold->lease_changes.empty()) hold->vouched_by = std::max(hold->vouched_by, record.at);
   }
   std::sort(holds.begin(), holds.end(), [](const Hold& a, const Hold& b) {
     return a.acquisition->span.end < b.acquisition->span.end;
   });
+}
+
+void Timeline::group_by_lock() {
+  for (const auto& operation : operations) locks[operation.name].operations.push_back(&operation);
+  for (auto& hold : holds) {
+    auto& lock = locks.at(hold.acquisition->name);
+    hold.longest_lease = std::max(hold.longest_lease, lock.lease);
+    lock.holds.push_back(&hold);
+  }
+  for (const auto& sighting : sightings) {
+    if (const auto lock = locks.find(sighting.name); lock != locks.end())
+      lock->second.sightings.push_back(&sighting);
+  }
 }
 
 }  // namespace redis_lock_test::campaign

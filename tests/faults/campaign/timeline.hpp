@@ -1,6 +1,5 @@
 #pragma once
 
-#include <functional>
 #include <map>
 
 #include "fault_kinds.hpp"
@@ -9,9 +8,9 @@
 
 namespace redis_lock_test::campaign {
 
-/// A call into the library by a worker: how it was invoked, and what came of it.
+/// One call of a worker into the library: the `invoke` record, completed from the `result` record.
 struct Operation : Record {
-  Span span{};  ///< if it did not return: until its process was gone
+  Span span{};  ///< If the call never returned, the span ends when its process ended.
   bool returned = false;
 
   [[nodiscard]] bool has_time_limit() const {
@@ -24,76 +23,99 @@ struct Operation : Record {
   [[nodiscard]] bool succeeded() const { return returned && outcome == "ok"; }
 };
 
-/// A lock, a reading or a permit that was acquired, until it was unlocked or its process was gone.
+/// A lock, a read lock or a permit, from its acquisition until its release or its process's end.
 struct Hold {
   const Operation* acquisition = nullptr;
-  const Operation* unlock = nullptr;  ///< nullptr: it never was
-  Time claimed_until{};  ///< ours until then, says the library; by expires_at() and owns_lock()
-  Time vouched_from{};   ///< it was ours in Redis at some instant after this
-  Time vouched_by{};     ///< and before this, or soon after, when the library had said so
+  const Operation* unlock = nullptr;  ///< Null if the holder never began to unlock.
+  /// The calls of extend() that name a lease, which may be shorter or longer than the usual one.
+  std::vector<const Operation*> lease_changes{};
+  milliseconds longest_lease{};  ///< The longest lease that the holder has requested.
+  /// The latest time until which expires_at() or owns_lock() has promised the lock to the holder.
+  Time claimed_until = Time::min();
+  /// Redis last granted or extended the hold between `vouched_from` and about `vouched_by`.
+  Time vouched_from = Time::min(), vouched_by = Time::min();
 
-  /// From when the library returned to when unlock was called, as far as the library claimed it.
+  /// Returns the span in which no other holder may have the lock. It begins when the acquisition
+  /// returns, and ends at the call of unlock() or at `claimed_until`.
   [[nodiscard]] Span certain() const {
     const auto begin = acquisition->span.end;
     return {begin, unlock ? std::min(claimed_until, unlock->span.begin) : claimed_until};
   }
 };
 
+/// One fault, from its injection until its repair.
 struct Fault {
   const FaultKind* kind = nullptr;
-  std::string names;  ///< "a,b", or "*"
+  std::string names;  ///< The families of locks that are affected, as "a,b", or "*" for all.
+  int process = 0;    ///< The worker that the fault hits, or 0 if it hits a server or a proxy.
   Span span{};
 
   [[nodiscard]] bool concerns(const std::string& name) const;
+  /// Returns whether the fault can make the calls of the worker `worker` on the lock `name` fail.
+  [[nodiscard]] bool hinders(int worker, const std::string& name) const {
+    if (process != 0) return process == worker;
+    return !kind->has(FaultKind::transparent) && concerns(name);
+  }
 };
 
-/// An id that was seen to hold a lock in Redis.
+/// An id that the HolderSampler has found to hold a lock in Redis.
 struct Sighting : Record {
-  Span span{};  ///< from the first answer with it to the last question
+  Span span{};  ///< From the first reply that had the id until the last request that found it.
 };
 
-/// What a history tells, put together. It refers to itself: not to be copied.
+/// The parts of a Timeline that concern one name, in the order of the Timeline.
+struct LockHistory {
+  milliseconds lease{};  ///< The longest lease with which the lock was acquired.
+  std::vector<const Operation*> operations;
+  std::vector<const Hold*> holds;
+  std::vector<const Sighting*> sightings;
+};
+
+/// The records of a history, assembled into operations, holds and faults.
 class Timeline {
  public:
-  /// Throws std::runtime_error where the records contradict each other.
+  /// Throws std::runtime_error if the records contradict each other.
   explicit Timeline(const std::vector<Record>& records);
-  Timeline(const Timeline&) = delete;
+  Timeline(const Timeline&) = delete;  // its members point to each other
   Timeline& operator=(const Timeline&) = delete;
 
   Span whole{};
-  std::vector<Operation> operations;           ///< by the time at which they began
-  std::vector<Hold> holds;                     ///< by the time at which they were acquired
-  std::vector<Fault> faults;                   ///< by the time at which they began
-  std::vector<Record> applied;                 ///< entries of ledgers, in the order of each ledger
-  std::vector<Sighting> sightings;             ///< one for each id and lock
-  std::map<int, Record> ended;                 ///< processes
-  std::map<std::string, milliseconds> leases;  ///< the longest lease of each lock
+  std::vector<Operation> operations;         ///< Sorted by the time of the call.
+  std::vector<Hold> holds;                   ///< Sorted by the time of the acquisition.
+  std::vector<Fault> faults;                 ///< Sorted by their beginning.
+  std::vector<Record> applied;               ///< The entries of the ledgers, in their order.
+  std::vector<Sighting> sightings;           ///< One for each id and lock.
+  std::vector<Record> surveys;               ///< In the order of their times.
+  std::vector<Record> usages;                ///< For each process, in the order of their times.
+  std::map<int, Record> ended;               ///< The end of each process, by its number.
+  std::map<std::string, LockHistory> locks;  ///< For each name that an operation has used.
 
-  /// Returns when the process was gone; the largest Time if it never was.
+  /// Returns when the process ended, or Time::max() if it has not.
   [[nodiscard]] Time end_of(int process) const {
     const auto found = ended.find(process);
     return found == ended.end() ? Time::max() : found->second.at;
   }
 
-  /// Of the faults that concern `name`, and fulfil `wanted`; each prolonged by `settle`.
-  template <class Wanted>
-  [[nodiscard]] Spans spans_of_faults(const std::string& name, nanoseconds settle,
-                                      Wanted&& wanted) const {
+  /// Returns the spans of the faults for which `is_wanted` is true, each prolonged by `settle`.
+  template <class IsWanted>
+  [[nodiscard]] Spans spans_where(IsWanted&& is_wanted, nanoseconds settle = {}) const {
     std::vector<Span> spans;
     for (const auto& fault : faults) {
-      if (fault.concerns(name) && std::invoke(wanted, *fault.kind))
-        spans.push_back({fault.span.begin, fault.span.end + settle});
+      if (is_wanted(fault)) spans.push_back({fault.span.begin, fault.span.end + settle});
     }
     return Spans{std::move(spans)};
   }
-  [[nodiscard]] Spans spans_of_faults(const std::string& name, nanoseconds settle = {}) const {
-    return spans_of_faults(name, settle, [](const FaultKind&) { return true; });
+  /// Returns the spans of the faults that concern the lock `name` and have `effect`.
+  [[nodiscard]] Spans spans_with(FaultKind::Effect effect, const std::string& name) const {
+    return spans_where(
+        [&](const Fault& fault) { return fault.kind->has(effect) && fault.concerns(name); });
   }
 
  private:
   void read_operations(const std::vector<Record>& records);
   void read_faults(const std::vector<Record>& records);
   void find_holds(const std::vector<Record>& records);
+  void group_by_lock();
 };
 
 }  // namespace redis_lock_test::campaign

@@ -1,7 +1,9 @@
-// Preloaded into a process (LD_PRELOAD), moves its wall clock by as many nanoseconds as the file says that
-// REDIS_LOCK_WALL_CLOCK names, which may change at any time. CLOCK_MONOTONIC stays what it is. In the
-// place of libfaketime, whose version in Debian 12 does not work with redis-server: its allocator asks
-// for the time before libfaketime is ready. So this one uses nothing but system calls.
+// A library for LD_PRELOAD that moves the wall clock of a process. REDIS_LOCK_WALL_CLOCK names a
+// file with the offset in nanoseconds, which may change at any time. CLOCK_MONOTONIC is not
+// affected.
+//
+// The libfaketime of Debian 12 does not work with redis-server, whose allocator asks for the time
+// before libfaketime is ready. So this library uses nothing but system calls.
 
 #include <atomic>
 #include <cstdint>
@@ -18,7 +20,7 @@ namespace {
 
 constexpr std::int64_t second = 1'000'000'000;
 
-/// Mapped when first asked for; without the file, zero.
+/// Returns the offset, or 0 if there is no file. The first call maps the file.
 std::int64_t offset() {
   static std::atomic<const std::atomic<std::int64_t>*> mapped{nullptr};
   static const std::atomic<std::int64_t> none{0};

@@ -3,6 +3,8 @@
 #include <atomic>
 #include <condition_variable>
 #include <deque>
+#include <functional>
+#include <future>
 #include <iostream>
 #include <mutex>
 #include <optional>
@@ -13,16 +15,20 @@
 #include <utility>
 
 #include <redis_lock/lock.hpp>
+#include <redis_lock/once.hpp>
 #include <redis_lock/quorum.hpp>
 #include <redis_lock/semaphore.hpp>
 #include <redis_lock/shared_lock.hpp>
 
+#include "call_watcher.hpp"
 #include "history.hpp"
 #include "roles.hpp"
 #include "shared_file.hpp"
 #include "support/awaited.hpp"
+#include "support/eventually.hpp"
 #include "support/no_lock_analysis.hpp"
 #include "support/reading.hpp"
+#include "usage_meter.hpp"
 
 namespace redis_lock_test::campaign {
 
@@ -32,7 +38,8 @@ using redis_lock::Lock;
 using redis_lock::SharedLock;
 using std::chrono::steady_clock;
 
-/// Returns a word for what came of an operation. No fault explains an error that has none of its own.
+/// Returns the outcome of an operation for the history. An error that is not named here is reported
+/// as a violation.
 std::string name_of(const std::error_code& code) {
   if (!code) return "ok";
   if (code == redis_lock::errc::lease_lost) return "lease_lost";
@@ -41,33 +48,39 @@ std::string name_of(const std::error_code& code) {
   return code.category().name() + ('-' + std::to_string(code.value()));
 }
 
-/// The same; but refusals that pass are told from others.
+/// Returns the outcome like name_of(), but distinguishes the error replies that faults can cause.
 std::string outcome_of(const std::system_error& error) {
   const std::string text = error.what();
   if (error.code() == redis_lock::errc::server_error) {
     if (text.find("LOADING") != text.npos) return "loading";
+    for (const auto* const words : {"MISCONF", "OOM ", "NOREPLICAS"}) {
+      if (text.find(words) != text.npos) return "refused";
+    }
     for (const auto* const words : {"READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN",
                                     "UNBLOCKED", "no server of the cluster"}) {
       if (text.find(words) != text.npos) return "no-master";
     }
   }
-  // Kept beside the history, but for what is common.
+  // The message goes to workers.log. Lost leases are too common for that.
   if (error.code() != redis_lock::errc::lease_lost) std::cerr << text + '\n';
   return name_of(error.code());
 }
 
-/// Of this thread's latest unlock() or unlock_shared().
+/// The outcome of this thread's latest unlock() or unlock_shared(), which on_error sets.
 thread_local std::string unlock_outcome;
 
-/// Requests stop after a while, unless it is destroyed before.
+void sleep_unless_stopped(milliseconds time, const std::stop_token& stop) {
+  std::mutex mutex;
+  std::unique_lock guard{mutex};
+  std::condition_variable_any{}.wait_for(guard, stop, time, [] { return false; });
+}
+
+/// A stop source that is stopped after a time limit, or when it is destroyed.
 class StopLater {
  public:
   explicit StopLater(milliseconds time_limit)
       : thread_{[this, time_limit](const std::stop_token& is_destroyed) {
-          std::mutex mutex;
-          std::condition_variable_any never;
-          std::unique_lock guard{mutex};
-          never.wait_for(guard, is_destroyed, time_limit, [] { return false; });
+          sleep_unless_stopped(time_limit, is_destroyed);
           source_.request_stop();
         }} {}
 
@@ -78,70 +91,210 @@ class StopLater {
   std::jthread thread_;
 };
 
-/// A way to acquire, as the history calls it, and how long it may take.
+/// A way to acquire a lock: the name of the operation in the history, and its time limit.
 struct Way {
   std::string_view what;
   milliseconds time_limit;
 };
 
-/// What the threads of a worker have in common.
+/// The state that the threads of a worker share.
 struct Common {
   const WorkerConfig& config;
   const Role role;
   const HistoryFile& history;
   Board& board;
+  CallWatcher& watcher;
   std::atomic<std::uint64_t> operations{0};
+  std::stop_source finish{};  ///< Is stopped when the run ends, to cut long waits and holds short.
+
+  [[nodiscard]] redis_lock::Options options() const {
+    auto options = role.options();
+    options.id_prefix = id_prefix_of(config.process);
+    options.on_error = [](const redis_lock::Error& error) { unlock_outcome = outcome_of(error); };
+    return options;
+  }
 };
 
-/// One thread that locks, works and unlocks; of a SharedLock it is a reader or a writer, by turns.
-template <class AnyLock>
+/// A name that all workers use for a few seconds, and then never again.
+struct ShortLivedName {
+  std::string text;
+  std::size_t tenant;
+};
+
+/// One thread of a worker. It runs a Workload, and records each of its calls in the history.
 class Contender {
  public:
-  Contender(Common& common, int thread, std::deque<AnyLock>& locks)
+  Contender(Common& common, int thread)
       : common_(common),
         thread_(thread),
-        locks_(locks),
         random_(common.config.seed + static_cast<std::uint64_t>(thread)) {}
 
-  void run() {
-    while (!common_.board.finish) {
-      auto& lock = locks_[draw(0, locks_.size() - 1)];
+  /// Locks one of `locks`, works and unlocks, until the run ends. On a SharedLock, the thread is
+  /// sometimes a reader and sometimes a writer.
+  template <class AnyLock>
+  void contend_for(std::deque<AnyLock>& locks) {
+    repeat([&] {
+      auto& lock = locks[draw(0, locks.size() - 1)];
       if constexpr (std::is_same_v<AnyLock, SharedLock>) {
         if (chance(70)) {
           Reading reading{lock};
-          take_turn(reading);
-        } else {
-          take_turn(lock);
+          return take_turn(reading);
         }
-      } else {
-        take_turn(lock);
       }
-      if (!std::exchange(is_connected_, true)) ++common_.board.connected;
-      const bool pauses = common_.role.leisurely && chance(30);
-      sleep(pauses ? milliseconds{draw(2000, 3000)} : milliseconds{draw(0, 8)});
-    }
+      take_turn(lock);
+    });
+  }
+
+  /// Runs Workload::requests. `where` is the Client, or the Clients of a quorum.
+  template <class AnyLock, class Where>
+  void serve_requests(const Where& where) {
+    repeat([&] {
+      const auto name = present_name("order", draw(0, tenants - 1));
+      AnyLock order{where, name.text, common_.options()};
+      const auto way = chance(20) ? Way{"try_lock", 0ms} : Way{"try_lock_for", draw_time(0, 100)};
+      hold_for(order, name, way, draw_time(0, 3));
+    });
+  }
+
+  /// Runs Workload::batches. `where` is the Client, or the Clients of a quorum.
+  template <class AnyLock, class Where>
+  void run_batches(const Where& where) {
+    repeat([&] {
+      const auto first = present_name("order", draw(0, tenants - 1));
+      AnyLock order{where, first.text, common_.options()};
+      hold_for(order, first, {"try_lock_for", 1s}, draw_time(100, 1500));
+      report_connected();
+      const auto second = present_name("report");
+      AnyLock report{where, second.text, common_.options()};
+      hold_for(report, second, {"try_lock_for", 30s}, draw_time(2000, 6000));
+    });
+  }
+
+  /// Runs Workload::command, and ends the worker. `where` is the Client, or the Clients of a
+  /// quorum.
+  template <class AnyLock, class Where>
+  void run_command(const Where& where) {
+    report_connected();
+    const auto name = present_name("task");
+    AnyLock task{where, name.text, common_.options()};
+    hold_for(task, name, {"try_lock_for", 30s}, draw_time(1000, 4000));
+    if (outcome_ != "ok") sleep(1s);
+    common_.finish.request_stop();
+  }
+
+  /// Runs one job after another with call_once(). A failed call is repeated, as a scheduler would
+  /// do, so that a missing marker leads to a second run.
+  void run_jobs(const redis_lock::Client& client) {
+    report_connected();
+    auto options = common_.options();
+    options.expire = job_lease;
+    repeat([&] {
+      const auto name = present_name("job").text;
+      for (int attempt = 0; attempt < 10; ++attempt) {
+        call_once(client, name, options);
+        sleep(draw_time(200, 800));
+        if (outcome_ == "ok" || outcome_ == "busy") break;
+      }
+    });
   }
 
  private:
+  /// Calls `turn` and pauses, until the run ends.
+  void repeat(const std::function<void()>& turn) {
+    while (!common_.board.finish) {
+      turn();
+      report_connected();
+      pause();
+    }
+  }
+
+  /// Returns the present name of `family` for `tenant`. Without a tenant, returns the one name for
+  /// which all workers contend at present.
+  [[nodiscard]] ShortLivedName present_name(const std::string& family,
+                                            std::optional<std::size_t> tenant = {}) const {
+    const auto period = static_cast<std::size_t>(steady_clock::now().time_since_epoch() / 3s);
+    const auto chosen = tenant.value_or(period % tenants);
+    const auto tag = std::to_string(common_.board.hash_tags[chosen]);
+    return {family + "/{" + tag + '}' + std::to_string(period), chosen};
+  }
+
+  void report_connected() {
+    if (!std::exchange(is_connected_, true)) ++common_.board.connected;
+  }
+
+  /// Sleeps between two turns, for as long as the role and the load demand.
+  void pause() {
+    const auto& role = common_.role;
+    if (role.workload == Workload::polling) return sleep(draw_time(20, 100));
+    if (role.workload == Workload::requests) {
+      const auto is_peak = [&] { return steady_clock::now() < common_.board.peak_until.load(); };
+      for (auto steps = draw(2, 15); steps > 0 && !is_peak(); --steps) sleep(100ms);
+    }
+    sleep(role.leisurely && chance(30) ? draw_time(2000, 3000) : draw_time(0, 8));
+    if (role.leisurely || role.has_short_lived_names() || role.link == Link::slow_proxy) return;
+    // All threads rest at the same time, so that they still contend while they work.
+    constexpr milliseconds cycle = 5s;
+    const auto position =
+        std::chrono::floor<milliseconds>(steady_clock::now().time_since_epoch()) % cycle;
+    if (position >= cycle * common_.board.load.load() / 100) sleep(cycle - position);
+  }
+
   template <class Side>
   void take_turn(Side& lock) {
-    doing(Doing::waiting);
-    if (const auto hold = acquire(lock)) {
-      doing(Doing::holding);
+    if (const auto hold = acquire(lock, draw_way())) {
       section(lock, *hold);
       release(lock, *hold);
     }
+  }
+
+  /// Acquires the lock of a short-lived name, holds it for `time`, and releases it.
+  template <class Side>
+  void hold_for(Side& lock, const ShortLivedName& name, const Way& way, milliseconds time) {
+    const auto hold = acquire(lock, way);
+    if (!hold) return;
+    common_.board.latest_tenant = name.tenant;
+    sleep(time);
+    claim(lock, *hold);
+    release(lock, *hold);
+  }
+
+  void call_once(const redis_lock::Client& client, const std::string& name,
+                 const redis_lock::Options& options) {
+    Record call{Event::invoke, {}, common_.config.process, thread_};
+    call.name = name;
+    longest_lease_ = options.expire;
+    doing(Doing::waiting);
+    operation("call_once", call, 0ms, [&](Record& result) {
+      call.hold = result.number;
+      const auto job = [&] {
+        doing(Doing::holding);
+        operation("job", call, 0ms, [&](Record&) { return sleep(draw_time(500, 3000)), true; });
+      };
+      try {
+        return redis_lock::call_once(client, name, 5min, job, options, common_.finish.get_token());
+      } catch (const std::system_error& error) {
+        if (error.code() != std::errc::operation_canceled) throw;
+        return false;
+      }
+    });
     doing(Doing::something_else);
   }
 
   [[nodiscard]] std::size_t draw(std::size_t least, std::size_t most) {
     return std::uniform_int_distribution<std::size_t>{least, most}(random_);
   }
+  [[nodiscard]] milliseconds draw_time(std::size_t least, std::size_t most) {
+    return milliseconds{draw(least, most)};
+  }
   [[nodiscard]] bool chance(std::size_t percent) { return draw(1, 100) <= percent; }
 
-  static void sleep(milliseconds time) { std::this_thread::sleep_for(time); }
+  /// Sleeps for `time`, or until the run ends.
+  void sleep(milliseconds time) const { sleep_unless_stopped(time, common_.finish.get_token()); }
 
-  void doing(Doing what) { common_.board.doing[common_.config.slot][thread_] = what; }
+  void doing(Doing what) {
+    common_.board.doing_since[common_.config.slot][thread_] = steady_clock::now();
+    common_.board.doing[common_.config.slot][thread_] = what;
+  }
 
   template <class Side>
   [[nodiscard]] Record record(Event event, const Side& lock, std::uint64_t hold) const {
@@ -152,58 +305,72 @@ class Contender {
     return record;
   }
 
-  /// Runs one operation between its two records. `work` gives "ok" or "busy" and may complete the
-  /// result, whose time is taken first.
-  template <class Side, class Work>
-  std::uint64_t operation(std::string_view what, const Side& lock, std::uint64_t hold,
-                          milliseconds time_limit, Work&& work) {
-    auto invoke = record(Event::invoke, lock, hold);
+  /// Runs `work` between an `invoke` and a `result` record, which are both based on `invoke`, and
+  /// returns the number of the operation. `work` returns true for the outcome "ok", and false for
+  /// "busy". It may set another outcome. If it adds what the lock says to the result, it must
+  /// set the result's time first.
+  std::uint64_t operation(std::string_view what, Record invoke, milliseconds argument,
+                          const std::function<bool(Record& result)>& work) {
     invoke.number = ++common_.operations;
     invoke.what = what;
-    invoke.duration = time_limit;
+    invoke.duration = argument;
     invoke.at = steady_clock::now();
     common_.history.write(invoke);
     auto result = invoke;
     result.event = Event::result;
-    result.duration = common_.role.lease;
+    result.at = {};
+    result.duration = longest_lease_;
     try {
-      work(result);
+      const bool succeeded = work(result);
+      if (result.outcome.empty()) result.outcome = succeeded ? "ok" : "busy";
     } catch (const std::system_error& error) {
-      result.at = steady_clock::now();
       result.outcome = outcome_of(error);
     }
+    if (result.at == Time{}) result.at = steady_clock::now();
     common_.history.write(result);
     outcome_ = result.outcome;
     return invoke.number;
   }
 
-  /// The number of the hold, if it was acquired.
+  /// Runs an operation of the holder, while another thread samples what the lock promises.
   template <class Side>
-  [[nodiscard]] std::optional<std::uint64_t> acquire(Side& lock) {
-    const auto way = draw_way();
-    const auto hold = operation(way.what, lock, 0, way.time_limit, [&](Record& result) {
-      constexpr bool may_await = !std::is_same_v<Side, Reading>;
-      bool acquired = false;
-      awaits_ = may_await && chance(30);
-      if (!awaits_) {
-        acquired = acquire_by_thread(lock, way);
-      } else if constexpr (may_await) {
-        acquired = acquire_without_thread(lock, way);
-      }
-      begun_ = result.at;
-      result.at = steady_clock::now();
-      result.outcome = acquired ? "ok" : "busy";
-      if (!acquired) return;
-      result.expires_at = end_of_lease(lock);
-      result.token = token_of(lock);
-      if constexpr (!std::is_same_v<Side, Reading>) result.id = lock.id();
-    });
+  void watched_operation(std::string_view what, const Side& lock, std::uint64_t hold,
+                         milliseconds argument, const std::function<bool(Record& result)>& work) {
+    const CallWatcher::Watch watch{common_.watcher, [&] { claim(lock, hold); }};
+    operation(what, record(Event::invoke, lock, hold), argument, work);
+  }
+
+  /// Returns the number of the acquisition, or nothing if the lock was not acquired.
+  template <class Side>
+  [[nodiscard]] std::optional<std::uint64_t> acquire(Side& lock, const Way& way) {
+    doing(Doing::waiting);
+    longest_lease_ = common_.role.lease;
+    begun_ = steady_clock::now();
+    const auto hold =
+        operation(way.what, record(Event::invoke, lock, 0), way.time_limit, [&](Record& result) {
+          constexpr bool may_await = !std::is_same_v<Side, Reading>;
+          bool acquired = false;
+          awaits_ = may_await && chance(30);
+          if (!awaits_) {
+            acquired = acquire_by_thread(lock, way);
+          } else if constexpr (may_await) {
+            acquired = acquire_asynchronously(lock, way);
+          }
+          if (!acquired) return false;
+          result.at = steady_clock::now();
+          result.expires_at = end_of_lease(lock);
+          result.token = token_of(lock);
+          if constexpr (!std::is_same_v<Side, Reading>) result.id = lock.id();
+          return true;
+        });
+    doing(outcome_ == "ok" ? Doing::holding : Doing::something_else);
     if (outcome_ == "ok") return hold;
-    if (outcome_ != "busy") sleep(20ms);
+    if (outcome_ != "busy") sleep(common_.role.has_short_lived_names() ? 200ms : 20ms);
     return std::nullopt;
   }
 
   [[nodiscard]] Way draw_way() {
+    if (common_.role.workload == Workload::polling) return {"try_lock", 0ms};
     const auto kind = draw(1, 100);
     if (kind <= 45) return {"lock", 0ms};
     if (kind <= 60) return {"lock_until_stop", milliseconds{draw(0, 300)}};
@@ -212,29 +379,41 @@ class Contender {
             milliseconds{common_.role.leisurely ? draw(3000, 8000) : draw(0, 2500)}};
   }
   template <class Side>
-  [[nodiscard]] static bool acquire_by_thread(Side& lock, const Way& way) {
+  [[nodiscard]] bool acquire_by_thread(Side& lock, const Way& way) const {
     if (way.what == "lock") return lock.lock(), true;
     if (way.what == "lock_until_stop") return lock.lock(StopLater{way.time_limit}.token());
-    return way.what == "try_lock" ? lock.try_lock() : lock.try_lock_for(way.time_limit);
+    if (way.what == "try_lock") return lock.try_lock();
+    if constexpr (!std::is_same_v<Side, Reading>) {
+      if (outlasts_the_run(way))
+        return lock.try_lock_for(way.time_limit, common_.finish.get_token());
+    }
+    return lock.try_lock_for(way.time_limit);
   }
-  /// Does the same by way of async_lock().
   template <class Side>
-  [[nodiscard]] static bool acquire_without_thread(Side& lock, const Way& way) {
+  [[nodiscard]] bool acquire_asynchronously(Side& lock, const Way& way) const {
     constexpr auto for_ever = std::chrono::hours::max();
     if (way.what == "lock") return acquire_by_callback(lock, for_ever);
     if (way.what == "lock_until_stop") return acquire_by_callback(lock, for_ever, way.time_limit);
-    return acquire_by_callback(lock, way.time_limit);
+    return acquire_by_callback_unless(lock, way.time_limit, [&](const auto& acquired) {
+      while (acquired.wait_for(200ms) == std::future_status::timeout) {
+        if (outlasts_the_run(way) && common_.finish.stop_requested()) return true;
+      }
+      return false;
+    });
   }
+  /// Returns whether the wait is so long that it must be cancelled when the run ends.
+  [[nodiscard]] static bool outlasts_the_run(const Way& way) { return way.time_limit > 10s; }
 
+  /// The critical section: sleeps, writes guarded updates, and sometimes extends the lease.
   template <class Side>
   void section(Side& lock, std::uint64_t hold) {
     if (chance(20)) update(lock, hold);
     const auto kind = draw(1, 200);
-    const bool is_long = kind <= 2;  // past a lease without renewal: they take most of the time
+    const bool is_long = kind <= 2;  // long enough to outlast a lease that is not renewed
     if (is_long) {
-      // What it writes when the lock has been taken from it meanwhile must be refused.
+      // If the lock is lost meanwhile, the later updates must be refused.
       const auto end = steady_clock::now() + milliseconds{draw(200, 1500)};
-      while (steady_clock::now() < end) {
+      while (steady_clock::now() < end && !common_.finish.stop_requested()) {
         sleep(milliseconds{draw(10, 80)});
         if (chance(50)) update(lock, hold);
         if (std::is_same_v<Side, Reading>) claim(lock, hold);
@@ -246,22 +425,39 @@ class Contender {
     }
     const bool owned = claim(lock, hold);
     if constexpr (!std::is_same_v<Side, Reading>) {
-      if (chance(3)) {
-        operation("extend", lock, hold, 0ms, [&](Record& result) {
-          lock.extend();
-          result.at = steady_clock::now();
-          result.outcome = "ok";
-          result.expires_at = end_of_lease(lock);
-        });
-      }
+      if (chance(3)) extend(lock, hold, std::nullopt);
+      // After a local hand-off, the next thread would not know of the changed lease.
+      if (common_.role.local_handoffs == 0 && chance(common_.role.lease_changes))
+        extend(lock, hold, draw_lease());
     }
-    // Above all when it is not owned any more, or may not be: that is what the guard is for.
+    // A guard matters most when the lock is lost, or may be lost.
     if (!owned || is_long || chance(40)) update(lock, hold);
     if (chance(10)) claim(lock, hold);
   }
 
-  /// The library does not say when a reading's lease is over; but it is not before a lease has passed since it was asked
-  /// for, less the time by which a loss is told early.
+  /// Returns a lease that is shorter than a delayed reply, or any lease up to twice the usual one.
+  [[nodiscard]] milliseconds draw_lease() {
+    return chance(40) ? draw_time(5, 50)
+                      : draw_time(50, static_cast<std::size_t>(2 * common_.role.lease.count()));
+  }
+
+  /// Calls extend(), with `lease` as its argument if there is one.
+  template <class Side>
+  void extend(Side& lock, std::uint64_t hold, std::optional<milliseconds> lease) {
+    longest_lease_ = std::max(longest_lease_, lease.value_or(0ms));
+    watched_operation("extend", lock, hold, lease.value_or(0ms), [&](Record& result) {
+      lease ? lock.extend(*lease) : lock.extend();
+      result.at = steady_clock::now();
+      result.expires_at = end_of_lease(lock);
+      return true;
+    });
+  }
+
+  /// Returns the time until which the holder may rely on the lock.
+  ///
+  /// A read lock has no expires_at(). Its lease counts from no earlier than the call, less the time
+  /// by which the library reports a loss early. If a lock is renewed, the next renewal takes back
+  /// what extend() has added beyond the usual lease.
   template <class Side>
   [[nodiscard]] Time end_of_lease([[maybe_unused]] const Side& lock) const {
     if constexpr (std::is_same_v<Side, Reading>) {
@@ -269,18 +465,21 @@ class Contender {
       return begun_ + lease -
              (common_.role.renewed ? std::min<milliseconds>(lease / 10, 100ms) : 0ms);
     } else {
-      return lock.expires_at();
+      const auto next_renewal = steady_clock::now() + common_.role.lease * 9 / 10;
+      const bool may_shrink = common_.role.renewed && longest_lease_ > common_.role.lease;
+      return may_shrink ? std::min(lock.expires_at(), next_renewal) : lock.expires_at();
     }
   }
 
-  /// Writes down what the library says; says whether it owns the lock.
+  /// Returns owns_lock(). If that is true, also records it with the end of the lease. The
+  /// CallWatcher calls this function too, while the contending thread is inside the library.
   template <class Side>
   bool claim(const Side& lock, std::uint64_t hold) const {
     auto claim = record(Event::claim, lock, hold);
     claim.at = steady_clock::now();
     const bool owned = lock.owns_lock();
     claim.expires_at = end_of_lease(lock);
-    claim.duration = common_.role.lease;
+    claim.duration = longest_lease_;
     if (owned) common_.history.write(claim);
     return owned;
   }
@@ -288,14 +487,13 @@ class Contender {
   template <class Side>
   void update(Side& lock, std::uint64_t hold) {
     if constexpr (std::is_base_of_v<Lock, Side>) {
-      operation("guarded_eval", lock, hold, 0ms, [&](Record& result) {
+      watched_operation("guarded_eval", lock, hold, 0ms, [&](Record& result) {
         result.token = token_of(lock);
         const auto entry = std::to_string(result.process) + ' ' + std::to_string(result.number) +
                            ' ' + std::to_string(result.token);
         lock.guarded_eval("return redis.call('RPUSH', KEYS[1], ARGV[1])", {ledger_of(lock.name())},
                           {entry});
-        result.at = steady_clock::now();
-        result.outcome = "ok";
+        return true;
       });
     }
   }
@@ -311,58 +509,96 @@ class Contender {
   template <class Side>
   void release(Side& lock, std::uint64_t hold) {
     const bool is_deferred = common_.role.deferred_unlock || std::exchange(awaits_, false);
-    operation(is_deferred ? "deferred_unlock" : "unlock", lock, hold, 0ms, [&](Record& result) {
+    const auto invoke = record(Event::invoke, lock, hold);
+    operation(is_deferred ? "deferred_unlock" : "unlock", invoke, 0ms, [&](Record& result) {
       unlock_outcome = "ok";
-      if (common_.role.deferred_unlock) {  // on_error is told of earlier ones then, too
+      if (common_.role.deferred_unlock) {  // on_error may report an earlier release instead
         std::error_code error;
         lock.unlock(error);
-        // Without the server's words: the checker believes "no-master" near a fault only.
+        // An error code lacks the server's text. The checker accepts "no-master" near any fault.
         unlock_outcome =
             error == redis_lock::errc::server_error ? std::string("no-master") : name_of(error);
       } else {
         lock.unlock();
       }
-      result.at = steady_clock::now();
       result.outcome = unlock_outcome;
+      return true;
     });
+    doing(Doing::something_else);
   }
 
   Common& common_;
   int thread_;
-  std::deque<AnyLock>& locks_;
   std::mt19937_64 random_;
-  Time begun_{};         ///< when the latest acquisition was asked for
-  std::string outcome_;  ///< of the latest operation
-  bool is_connected_ = false;
-  bool awaits_ = false;  ///< the latest acquisition was made without a thread
+  Time begun_{};                  ///< When the latest acquisition was called.
+  milliseconds longest_lease_{};  ///< The longest lease that the present hold has requested.
+  std::string outcome_;           ///< The outcome of the latest operation.
+  bool is_connected_ = false;     ///< Whether this thread has been counted in Board::connected.
+  bool awaits_ = false;           ///< Whether the latest acquisition was asynchronous.
 };
 
-/// `where` are the Client, or the Clients of all nodes, that each lock is made with.
+/// Runs `work` on each contending thread, and measures the process until all threads have ended.
+void run_threads(Common& common, UsageMeter& meter,
+                 const std::function<void(Contender&, int thread)>& work) {
+  std::vector<std::jthread> threads;
+  for (int thread = 0; thread < common.role.threads; ++thread) {
+    threads.emplace_back([&, thread] {
+      Contender contender{common, thread};
+      work(contender, thread);
+    });
+  }
+  while (!common.board.finish && !common.finish.stop_requested()) {
+    sleep_unless_stopped(500ms, common.finish.get_token());
+    meter.record();
+  }
+  common.finish.request_stop();
+}
+
+/// Runs the worker's role on locks with fixed names. `where` is the Client, or the Clients of a
+/// quorum.
 template <class AnyLock, class Where>
-void contend(Common& common, const Where& where) {
+void contend(Common& common, UsageMeter& meter, const Where& where) {
   const auto& role = common.role;
-  auto options = role.options();
-  options.id_prefix = id_prefix_of(common.config.process);
-  options.on_error = [](const redis_lock::Error& error) { unlock_outcome = outcome_of(error); };
   std::deque<std::deque<AnyLock>> locks(role.share_locks ? 1
                                                          : static_cast<std::size_t>(role.threads));
   for (auto& of_thread : locks) {
     for (const auto& name : role.names) {
       if constexpr (std::is_same_v<AnyLock, redis_lock::Semaphore>) {
-        of_thread.emplace_back(where, name, role.permits, options);
+        of_thread.emplace_back(where, name, role.permits, common.options());
       } else {
-        of_thread.emplace_back(where, name, options);
+        of_thread.emplace_back(where, name, common.options());
       }
     }
   }
-  std::vector<std::thread> threads;
-  for (int thread = 0; thread < role.threads; ++thread) {
-    auto& own = locks[role.share_locks ? 0 : static_cast<std::size_t>(thread)];
-    threads.emplace_back([&common, &own, thread] {
-      Contender<AnyLock>{common, thread, own}.run();
-    });
+  run_threads(common, meter, [&](Contender& contender, int thread) {
+    contender.contend_for(locks[role.share_locks ? 0 : static_cast<std::size_t>(thread)]);
+  });
+}
+
+/// Runs the worker's role on a Lock or a QuorumLock, which support all workloads.
+template <class AnyLock, class Where>
+void run_workload(Common& common, UsageMeter& meter, const Where& where) {
+  const auto& role = common.role;
+  if (!role.has_short_lived_names()) return contend<AnyLock>(common, meter, where);
+  run_threads(common, meter, [&](Contender& contender, [[maybe_unused]] int thread) {
+    if (role.workload == Workload::requests) return contender.serve_requests<AnyLock>(where);
+    if (role.workload == Workload::command) return contender.run_command<AnyLock>(where);
+    if constexpr (std::is_same_v<AnyLock, Lock>) {
+      if (thread == role.threads - 1) return contender.run_jobs(where);
+    }
+    contender.run_batches<AnyLock>(where);
+  });
+}
+
+void run_role(Common& common, UsageMeter& meter, const std::vector<std::string>& uris) {
+  const std::vector<redis_lock::Client> nodes(uris.begin(), uris.end());
+  if (nodes.size() > 1) return run_workload<redis_lock::QuorumLock>(common, meter, nodes);
+  const auto& client = nodes.front();
+  switch (common.role.kind) {
+    case Kind::lock: return run_workload<Lock>(common, meter, client);
+    case Kind::shared_lock: return contend<SharedLock>(common, meter, client);
+    case Kind::semaphore: return contend<redis_lock::Semaphore>(common, meter, client);
   }
-  for (auto& thread : threads) thread.join();
 }
 
 }  // namespace
@@ -371,18 +607,15 @@ void work(const WorkerConfig& config) {
   const auto& role = roles().at(static_cast<std::size_t>(config.slot));
   const HistoryFile history{config.folder + '/' + std::to_string(config.process) + ".history"};
   const SharedFile<Board> board{config.folder + "/board"};
-  std::vector<redis_lock::Client> nodes;
-  std::istringstream uris{config.uris};
-  for (std::string uri; uris >> uri;) nodes.emplace_back(uri);
-  Common common{config, nodes.size() > 1 ? role.of_quorum(board->round_trip) : role, history,
-                *board};
-  if (nodes.size() > 1) return contend<redis_lock::QuorumLock>(common, nodes);
-  const auto& client = nodes.front();
-  switch (role.kind) {
-    case Kind::lock: return contend<Lock>(common, client);
-    case Kind::shared_lock: return contend<SharedLock>(common, client);
-    case Kind::semaphore: return contend<redis_lock::Semaphore>(common, client);
-  }
+  std::istringstream words{config.uris};
+  const std::vector<std::string> uris{std::istream_iterator<std::string>{words}, {}};
+  CallWatcher watcher;
+  Common common{config, uris.size() > 1 ? role.of_quorum(board->round_trip) : role, history, *board,
+                watcher};
+  UsageMeter meter{history, config.process, role.threads};
+  run_role(common, meter, uris);
+  static_cast<void>(eventually([&] { return meter.is_as_at_start(); }, 10s));
+  meter.record_end();
 }
 
 }  // namespace redis_lock_test::campaign

@@ -6,14 +6,14 @@
 namespace redis_lock_test::campaign {
 
 struct WorkerConfig {
-  int slot = 0;        ///< its role, and its row of the board
-  int process = 0;     ///< its number in the history
-  std::string folder;  ///< of the history and the board
-  std::string uris;    ///< several, with spaces between them: of a quorum
+  int slot = 0;        ///< The index of the worker's role, and of its row in the Board.
+  int process = 0;     ///< The worker's number in the history.
+  std::string folder;  ///< The folder of the history and the Board.
+  std::string uris;    ///< One URI, or those of a quorum's nodes, separated by spaces.
   std::uint64_t seed = 0;
 };
 
-/// What a worker process does until the board says that it is enough.
+/// The main function of a worker process. Runs its role until Board::finish is set.
 void work(const WorkerConfig& config);
 
 }  // namespace redis_lock_test::campaign
