@@ -75,19 +75,24 @@ TEST_F(TwoCopies, CatchTheErrorsOfALockOnTheClientOfTheOther) {
 }
 
 TEST_F(TwoCopies, BothNoticeAnExitInTheFunctionOfALeader) {
-  /// Gives a waiter whose static lock was destroyed the time to abort the process.
+  /// Gives a thread whose static lock was destroyed the time to abort the process.
   struct SlowToDestroy {
     ~SlowToDestroy() { std::this_thread::sleep_for(200ms); }
   };
   const auto test = [&](const SecondCopy& other) {
     // The first acquisition registers this copy's exit handler, which so runs after the destructors
     // of the static objects below.
-    Lock holder{client, name};
-    holder.lock();
+    if (!Lock{client, name}.try_lock()) return 1;
     static const SlowToDestroy slow;
-    static Lock awaited{client, name};
-    std::thread{[] { const std::lock_guard guard{awaited}; }}.detach();
-    if (!are_waiting(1)) return 1;
+    static Lock shared{client, name};
+    const auto take_turns = [] {
+      for (;;) {
+        const std::lock_guard guard{shared};
+        std::this_thread::sleep_for(2ms);
+      }
+    };
+    for (int i = 0; i < 3; ++i) std::thread{take_turns}.detach();
+    if (!eventually([&] { return client.stats().released > 3; })) return 1;
     other.lead_and_exit(client, name + "-leader", 7);
     return 2;
   };
