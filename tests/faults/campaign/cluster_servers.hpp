@@ -186,13 +186,14 @@ class ClusterServers final : public ReplicatedServers<ClusterFleet> {
     return dice.one_of(masters);
   }
 
-  /// Returns a fault that lasts some seconds. Whenever a short-lived name is acquired meanwhile,
-  /// its slot moves to another master, so the holder usually sends its release to the wrong server.
+  /// Returns a fault that lasts some seconds. Whenever a batch acquires its first lock meanwhile,
+  /// the slot of that lock moves to another master, so the release usually goes to the wrong
+  /// server.
   [[nodiscard]] Harm rebalance(const Board& board, SeededRandom& dice) {
     Harm harm{the_servers, short_lived_families, [] {}};
     harm.may_end = [this, &board, &dice, end = harm.due + dice.draw_time(7s, 11s),
                     moved = tenants]() mutable {
-      if (const auto tenant = board.latest_tenant.load(); std::exchange(moved, tenant) != tenant)
+      if (const auto tenant = board.tenant_to_move.load(); std::exchange(moved, tenant) != tenant)
         move(tenants_.at(tenant), draw_master(dice, tenants_.at(tenant).owner));
       return steady_clock::now() >= end;
     };

@@ -196,7 +196,7 @@ struct Role {
 /// Returns the first role that uses the lock `name`.
 [[nodiscard]] inline const Role& role_of(const std::string& name) {
   return *std::find_if(roles().begin(), roles().end(), [&](const Role& role) {
-    return std::count(role.names.begin(), role.names.end(), name) > 0;
+    return std::count(role.names.begin(), role.names.end(), family_of(name)) > 0;
   });
 }
 

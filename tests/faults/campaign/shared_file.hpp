@@ -85,7 +85,8 @@ struct Board {
   std::atomic<Doing> doing[most_workers][most_threads];  ///< The state of each thread, by slot.
   /// When each thread entered its present state.
   std::atomic<std::chrono::steady_clock::time_point> doing_since[most_workers][most_threads];
-  std::atomic<std::size_t> latest_tenant;  ///< The tenant of the short-lived name acquired last.
+  /// The tenant of the latest lock that a batch has acquired and will release just before a wait.
+  std::atomic<std::size_t> tenant_to_move;
 };
 
 }  // namespace redis_lock_test::campaign

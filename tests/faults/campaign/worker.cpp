@@ -115,12 +115,6 @@ struct Common {
   }
 };
 
-/// A name that all workers use for a few seconds, and then never again.
-struct ShortLivedName {
-  std::string text;
-  std::size_t tenant;
-};
-
 /// One thread of a worker. It runs a Workload, and records each of its calls in the history.
 class Contender {
  public:
@@ -150,9 +144,9 @@ class Contender {
   void serve_requests(const Where& where) {
     repeat([&] {
       const auto name = present_name("order", draw(0, tenants - 1));
-      AnyLock order{where, name.text, common_.options()};
+      AnyLock order{where, name, common_.options()};
       const auto way = chance(20) ? Way{"try_lock", 0ms} : Way{"try_lock_for", draw_time(0, 100)};
-      hold_for(order, name, way, draw_time(0, 3));
+      hold_for(order, way, draw_time(0, 3));
     });
   }
 
@@ -160,13 +154,12 @@ class Contender {
   template <class AnyLock, class Where>
   void run_batches(const Where& where) {
     repeat([&] {
-      const auto first = present_name("order", draw(0, tenants - 1));
-      AnyLock order{where, first.text, common_.options()};
-      hold_for(order, first, {"try_lock_for", 1s}, draw_time(100, 1500));
+      const auto tenant = draw(0, tenants - 1);
+      AnyLock order{where, present_name("order", tenant), common_.options()};
+      hold_for(order, {"try_lock_for", 1s}, draw_time(100, 1500), tenant);
       report_connected();
-      const auto second = present_name("report");
-      AnyLock report{where, second.text, common_.options()};
-      hold_for(report, second, {"try_lock_for", 30s}, draw_time(2000, 6000));
+      AnyLock report{where, present_name("report"), common_.options()};
+      hold_for(report, {"try_lock_for", 30s}, draw_time(2000, 6000));
     });
   }
 
@@ -176,8 +169,8 @@ class Contender {
   void run_command(const Where& where) {
     report_connected();
     const auto name = present_name("task");
-    AnyLock task{where, name.text, common_.options()};
-    hold_for(task, name, {"try_lock_for", 30s}, draw_time(1000, 4000));
+    AnyLock task{where, name, common_.options()};
+    hold_for(task, {"try_lock_for", 30s}, draw_time(1000, 4000));
     if (outcome_ != "ok") sleep(1s);
     common_.finish.request_stop();
   }
@@ -189,7 +182,7 @@ class Contender {
     auto options = common_.options();
     options.expire = job_lease;
     repeat([&] {
-      const auto name = present_name("job").text;
+      const auto name = present_name("job");
       for (int attempt = 0; attempt < 10; ++attempt) {
         call_once(client, name, options);
         sleep(draw_time(200, 800));
@@ -208,14 +201,14 @@ class Contender {
     }
   }
 
-  /// Returns the present name of `family` for `tenant`. Without a tenant, returns the one name for
-  /// which all workers contend at present.
-  [[nodiscard]] ShortLivedName present_name(const std::string& family,
-                                            std::optional<std::size_t> tenant = {}) const {
+  /// Returns the present name of `family` for `tenant`, which is used for only 3 s. Without a
+  /// tenant, returns the one name for which all workers contend at present.
+  [[nodiscard]] std::string present_name(const std::string& family,
+                                         std::optional<std::size_t> tenant = {}) const {
     const auto period = static_cast<std::size_t>(steady_clock::now().time_since_epoch() / 3s);
     const auto chosen = tenant.value_or(period % tenants);
     const auto tag = std::to_string(common_.board.hash_tags[chosen]);
-    return {family + "/{" + tag + '}' + std::to_string(period), chosen};
+    return family + "/{" + tag + '}' + std::to_string(period);
   }
 
   void report_connected() {
@@ -247,12 +240,14 @@ class Contender {
     }
   }
 
-  /// Acquires the lock of a short-lived name, holds it for `time`, and releases it.
+  /// Acquires the lock of a short-lived name, holds it for `time`, and releases it. If there is a
+  /// `tenant_to_move`, a "rebalance" may move its slot during the hold.
   template <class Side>
-  void hold_for(Side& lock, const ShortLivedName& name, const Way& way, milliseconds time) {
+  void hold_for(Side& lock, const Way& way, milliseconds time,
+                std::optional<std::size_t> tenant_to_move = {}) {
     const auto hold = acquire(lock, way);
     if (!hold) return;
-    common_.board.latest_tenant = name.tenant;
+    if (tenant_to_move) common_.board.tenant_to_move = *tenant_to_move;
     sleep(time);
     claim(lock, *hold);
     release(lock, *hold);
