@@ -51,7 +51,8 @@ struct CacheTerms {
   ///
   /// A caller tries only once to lock the value for the refresh. If that fails, for example because
   /// Redis refuses writes, the caller gets the old value, and Options::on_error receives
-  /// errc::refresh_failed.
+  /// errc::refresh_failed. As in try_lock_for(0s), the attempt also fails if its reply takes longer
+  /// than both 500 ms and four times the slowest recent round trip.
   ///
   /// If create() fails, the old value stays until it expires, and Options::on_error receives
   /// errc::refresh_failed. The value's lock then stays held for a second, so that no process tries

@@ -591,6 +591,22 @@ TEST_F(CacheInTrouble, ReturnsTheOldValueWithoutRetriesWhileWritesAreRefused) {
   EXPECT_THAT(complaints, HasSubstr("NOREPLICAS"));
 }
 
+TEST_F(CacheInTrouble, RefreshesThroughANearbyProxyOfADistantServer) {
+  redis.command("SET", "cache:key", "old", "PX", 600'000);
+  Proxy proxy{server.endpoint()};
+  Cache distant{Client{proxy.endpoint()}};
+  ASSERT_EQ(distant.get("key"), "old");  // connects while the replies are still quick
+  proxy.delay_replies(600ms);            // more than the shortest timeout of a timed call
+  redis_lock::CacheTerms terms;
+  terms.refresh_before = 1h;
+  const auto create = [&] {
+    proxy.delay_replies(0ms);
+    return "fresh";
+  };
+  EXPECT_EQ(distant.get_or_create("key", 2h, create, options, terms), "fresh");
+  EXPECT_EQ(complaints, "");
+}
+
 TEST_F(CacheInTrouble, CountsAFailedOperation) {
   const Client client{server.uri("retry_for=0")};
   options.on_wait_ended = [this](const redis_lock::EndedWait& wait) {

@@ -105,6 +105,9 @@ class ComputeScope : Pinned {
   limits.cancellation = cancellation;
   return client.run_operation(operation, name, limits, [&](OperationLink& link) {
     auto replies = link.exchange(commands);
+    // The timeout for locking a refresh follows the recorded round trips. A Client may have made no
+    // other request, and could then never lock a refresh on a distant server.
+    link.connection.record_round_trip(Time::clock::now());
     for (const auto& reply : replies) expect_no_error(reply);
     return replies;
   });
