@@ -152,8 +152,8 @@ class Cache {
   /// If the lock was lost during create(), the value is not stored, because another caller may be
   /// computing it. Lock::guarded_set() guarantees this, except on a cluster when the value and its
   /// lock are in different slots. That happens if `prefix` + key has a '}' but no hash tag and the
-  /// Client has no namespace, or if Options::key_prefix has a hash tag. The value is then stored with
-  /// set(), unless the loss has already been noticed.
+  /// Client has no namespace, or if Options::key_prefix has a hash tag. The value is then stored
+  /// with set(), unless the loss has already been noticed.
   ///
   /// Throws std::system_error with resource_deadlock_would_occur if create() needs this value
   /// itself. Throws std::invalid_argument, before any I/O, in these cases:

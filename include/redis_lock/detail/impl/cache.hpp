@@ -428,7 +428,8 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   };
   auto old = *std::move(found.value);
   try {
-    // try_lock() would retry for retry_for while Redis refuses writes, although the old value is here.
+    // A timeout of zero, because try_lock() would keep retrying while Redis refuses writes. The
+    // caller has the old value, and should not wait for that.
     const std::unique_lock guard{static_cast<Lock&>(mutex), std::chrono::milliseconds::zero()};
     if (!guard) return old;
     try {

@@ -86,8 +86,8 @@ class SharedValue : Pinned {
   ///
   /// - No other computation of the value is running.
   /// - `max_wait` is positive, and the latest computation has outlasted it.
-  /// - `max_wait` is not positive, and no other such caller is computing. These callers would
-  ///   otherwise all compute at the same time.
+  /// - `max_wait` is not positive, and no other caller with such a `max_wait` is computing. Without
+  ///   the second condition, all callers that do not wait would compute at the same time.
   /// - `holds_lock()` returns true, so that this caller has to store the value.
   ///
   /// If `compute` throws, its caller gets the exception, and the next caller computes.

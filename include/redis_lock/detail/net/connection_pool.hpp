@@ -122,8 +122,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   }
 
   /// Closes one idle connection to the server of `slot`, or to any server if the slot's owner is
-  /// unknown. Spares the reserved connections. Call it before opening a connection, which then finds
-  /// a free descriptor even if the process is at its limit.
+  /// unknown. Spares the reserved connections. Call it before opening a connection, so that the
+  /// pool does not grow, and a descriptor is free even if the process is at its limit.
   void make_room_for_new_connection(Slot slot) {
     const auto server = topology_.presumed_server_of(slot);
     const auto fits = [&](const Connection& one) {
@@ -274,8 +274,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
            Time::clock::now() >= after(connection.oldest_pending_request_at(), command_timeout_);
   }
 
-  /// Closes a connection that has failed, or that a stopped wait has made unusable. Only the first
-  /// kind makes the next new connection count as a reconnect.
+  /// Closes a connection that has failed, or that a stopped wait has made unusable. Only after a
+  /// failure does the next new connection count as a reconnect.
   void close(std::unique_ptr<Connection> connection) noexcept {
     reservations_.forget_and_restart_waits(*connection);
     last_failure_at_ = Time::clock::now();

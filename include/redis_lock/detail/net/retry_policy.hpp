@@ -67,8 +67,8 @@ class RetryPolicy {
 
   /// Records a failed attempt. `connection` is the connection that it used, or null if none could
   /// be opened. Returns the failure with which the operation ends, or nothing if the operation
-  /// should be retried at next_attempt_at(). After a transient failure on a connection, other than a
-  /// redirect, usually also marks the server as suspect in the Topology.
+  /// should be retried at next_attempt_at(). A transient failure on a connection usually also
+  /// marks the server as suspect in the Topology. A redirect never does.
   ///
   /// The operation ends if the failure is final, if it is cancelled, or if its deadline or
   /// `retry_for` has run out. It also ends if a server accepts a new connection but does not answer
@@ -109,9 +109,11 @@ class RetryPolicy {
     return out_of_time && (!connection || is_timeout) && last_failure_ ? last_failure_ : error;
   }
 
-  /// Returns whether the attempt after `failure` may take an idle connection. Usually it must open
-  /// a new one, because the idle ones may share the fault of `connection`. If no connection could
-  /// be opened, another thread may have returned one to the pool.
+  /// Returns whether the attempt after `failure` may take an idle connection. `connection` is the
+  /// connection that failed, or null if none could be opened. Usually the result is false, because
+  /// the idle connections may have the same fault. It is true after a redirect, which is not a
+  /// fault of the connection. It is also true if connecting failed or hit a limit, because another
+  /// thread may have returned a connection to the pool meanwhile.
   [[nodiscard]] static bool may_retry_on_idle(const Failure& failure,
                                               const Connection* connection) {
     return !connection || is_connection_limit(failure) || failure.is_redirect();

@@ -66,7 +66,8 @@ class QuorumWaiter {
     if (now < std::max(deadline, deadline_)) deadline_ = std::max(deadline, now);
   }
   /// Makes the next decide() leave the queue as if the BLPOP had ended. Call it when the
-  /// WaitMonitor wants the BLPOP aborted, or when a second channel finds the node unreachable.
+  /// WaitMonitor wants the BLPOP aborted, or when a request on a second connection finds that the
+  /// node of the BLPOP is unreachable.
   void abort_blpop() { has_blpop_ended_ = true; }
   void give_up() { end_without_lock(Result::gave_up); }
 
