@@ -54,6 +54,10 @@ struct CacheTerms {
   /// errc::refresh_failed. As in try_lock_for(0s), the attempt also fails if its reply takes longer
   /// than both 500 ms and four times the slowest recent round trip.
   ///
+  /// A refusal that may mean a failover, such as READONLY or NOREPLICAS, closes the connection, and
+  /// the attempt is repeated once on a new one. While such refusals last, each call that finds a
+  /// refresh due therefore opens about two connections.
+  ///
   /// If create() fails, the old value stays until it expires, and Options::on_error receives
   /// errc::refresh_failed. The value's lock then stays held for a second, so that no process tries
   /// again sooner. The same pause follows if the new value cannot be stored, or is due for a
