@@ -101,10 +101,12 @@ class Waits : OneLock {
   /// free.
   void check_idle(const Span& idle, std::uint64_t permits) const {
     for (const auto* const operation : lock.operations) {
-      if (!operation->waits() || operation->permits != permits ||
-          operation->span.shared_with(idle).length() <= bounds.idle)
-        continue;
-      report.findings.push_back({Violation::lost_wakeup, operation->span.shared_with(idle).end,
+      if (!operation->waits() || operation->permits != permits) continue;
+      const auto blocked = operation->span.shared_with(idle);
+      if (blocked.length() <= bounds.idle) continue;
+      // A paused reader holds nothing that add_doubts() counts against other readers, or itself.
+      if (blocked.length() - times.disturbances.shared_with(blocked) <= bounds.idle) continue;
+      report.findings.push_back({Violation::lost_wakeup, blocked.end,
                                  describe(timeline, *operation) + ": the lock was available for " +
                                      in_seconds(idle.length())});
     }

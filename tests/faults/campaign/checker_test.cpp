@@ -253,6 +253,9 @@ INSTANTIATE_TEST_SUITE_P(
         {"LostWakeupOfAReaderBehindReadersIsFound",
          "1..2 acquires 0-1 lease=4000 permits=any; 1..2 unlocks 3000-3001; "
          "9 acquires 10-2900 lease=-3000 permits=any; 9 unlocks 2910-2920 => lost wakeup"},
+        {"LostWakeupOfAPausedReaderIsNone",
+         "9 acquires 10-2900 permits=any; 9 unlocks 2910-2920 => lost wakeup; "
+         "waiter-stop 20-2890 process=9 => nothing"},
         {"LostWakeupOfAReaderBehindAWriterIsNone",
          "1..1 acquires 0-1 lease=4000 permits=1; 1..1 unlocks 3000-3001; "
          "9 acquires 10-2900 lease=-3000 permits=any; 9 unlocks 2910-2920 => nothing"},
