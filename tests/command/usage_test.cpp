@@ -81,6 +81,7 @@ TEST_F(CommandUsage, NeverShowsThePasswordOfAMisplacedUri) {
   }
   const auto unreachable = "unix://" + file("none") + "?retry_for=0";
   for (const std::string& odd : Words{"redis://:s3cr3t/ @\"\\\n\xff-s3cr3t@h", "tcp://ann:s3cr3t@h",
+                                      "REDIS://ann:s3cr3t/a@h", "redis://ann:s3cr3t",
                                       "redis://ann:s3cr3t" + std::string(80, '.') + "x@h",
                                       "redis://ann:s3cr3t" + std::string(80, 'x') + "@h",
                                       "redis+sentinel://h/m?sentinel_password=s3cr3t@s3cr3t"}) {
@@ -98,6 +99,10 @@ TEST_F(CommandUsage, HidesOnlyCredentials) {
     EXPECT_EQ(status_of({"show", lock}), 1);
     EXPECT_EQ(out(), lock + " is free\n");
   }
+  // The name of this lock contains the user name of the URI.
+  const auto uri = "unix://default@" + server.endpoint().unix_socket;
+  EXPECT_EQ(status_of({"show", "--uri", uri, "https://default.example.org"}), 1);
+  EXPECT_EQ(out(), "https://default.example.org is free\n");
 }
 
 TEST_F(CommandUsage, NeedsThreadsAndExplainsHowToGetThem) {

@@ -10,6 +10,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cctype>
 #include <cerrno>
 #include <cstdint>
 #include <cstdio>
@@ -78,9 +79,11 @@ void add_secret(std::string_view lead, std::string_view text) {
   secrets.push_back({std::string{lead}, {std::string{text}, printable(text), printable(in_ascii)}});
 }
 
-/// Returns the part of `uri` after the "://" at `scheme_end` that may hold credentials.
+/// Returns the part of `uri` after the "://" at `scheme_end` that may hold credentials. The result
+/// includes the '@' that ends them, so that the user `app` does not match https://app.example.org.
 std::string_view credentials_of(std::string_view uri, std::size_t scheme_end) {
-  const auto scheme = uri.substr(0, scheme_end);
+  std::string scheme{uri.substr(0, scheme_end)};
+  for (char& c : scheme) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
   auto rest = uri.substr(scheme_end + 3);
   if (rest.find("password=") != rest.npos) return rest;
   // A password for Redis may contain a '/' by mistake. But another URL may be the name of a lock,
@@ -90,11 +93,17 @@ std::string_view credentials_of(std::string_view uri, std::size_t scheme_end) {
                           [&](const char* word) { return scheme.find(word) != scheme.npos; });
   if (!is_for_redis) rest = rest.substr(0, rest.find('/'));
   const auto at = rest.rfind('@');
-  return at != rest.npos && (is_for_redis || rest.find(':') < at) ? rest.substr(0, at) : "";
+  if (at != rest.npos) return is_for_redis || rest.find(':') < at ? rest.substr(0, at + 1) : "";
+  // If the host was forgotten, as in redis://ann:secret, the password stands in place of the port.
+  const auto address = rest.substr(0, rest.find_first_of("/?,["));
+  const auto colon = address.find(':');
+  const bool has_invalid_port =
+      colon != address.npos && address.find_first_not_of("0123456789", colon + 1) != address.npos;
+  return is_for_redis && has_invalid_port ? rest : "";
 }
 
-/// Returns the size of the secret with which `text` begins, or 0 if it does not. The library cuts a
-/// long name, so the beginning of the secret also counts if "..." follows it.
+/// Returns how many bytes at the start of `text` belong to `secret`, or 0 if none do. The library
+/// shortens a long name in its messages, so the first part of a secret counts if "..." follows it.
 std::size_t size_of_secret_at(std::string_view text, const Secret& secret) {
   std::size_t longest = 0;
   for (const auto& spelling : secret.spellings) {
@@ -193,7 +202,7 @@ std::string without_credentials(std::string text) {
       size = std::max(size, size_of_secret_at(std::string_view{text}.substr(at), secret));
     }
     if (size == 0) continue;
-    constexpr std::string_view mask = "***";
+    const std::string_view mask = text[at + size - 1] == '@' ? "***@" : "***";
     text.replace(at, size, mask);
     at += mask.size() - 1;
   }
