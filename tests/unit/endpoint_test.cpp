@@ -249,7 +249,9 @@ TEST(MalformedUri, HasAValueThatSwallowsAParameter) {
   }
   for (const auto* uri :
        {"redis://h?namespace=a\\&db=1", "redis://h?namespace=a?&db=1", "redis://h?namespace=?db=1",
-        "redis://h?namespace=a?ca_file=/f", "unix:///s?db=1&client_name=a?namespace=b&retry_for=1"})
+        "redis://h?namespace=a^&db=1", "redis://h?namespace=a`&db=1",
+        "redis://h?namespace=a\\u0026db=1", "redis://h?namespace=a?ca_file=/f",
+        "unix:///s?db=1&client_name=a?namespace=b&retry_for=1"})
     EXPECT_THAT(complaint(uri), HasSubstr("only '&' separates parameters")) << uri;
 }
 
@@ -267,6 +269,7 @@ TEST(MalformedUri, HasAValueInQuotes) {
     for (const auto& [value, escaped] : Uris{{"\"s3cr3t\"", "%22"},
                                              {"'s3cr3t'&db=1", "%27"},
                                              {"''", "%27"},
+                                             {"\\'s3cr3t\\'", "%5C%27"},
                                              {"\xe2\x80\x9cs3cr3t\xe2\x80\x9d", "%E2%80%9C"}}) {
       EXPECT_THAT(complaint(uri + value), AllOf(HasSubstr("stands in quotes"), HasSubstr(escaped),
                                                 Not(HasSubstr("s3cr3t"))));

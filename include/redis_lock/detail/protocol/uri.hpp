@@ -104,8 +104,8 @@ class UriParser {
     throw MalformedUri{without_secrets(), reason};
   }
 
-  /// Returns whether the text after the scheme has a ':', then a '/' or '?', and later an '@'.
-  /// If that is a password, the parser has taken its beginning for a port.
+  /// Returns whether the URI may have a password with an unencoded '/' or '?', as in
+  /// `redis://ann:a/b@host`. The parser takes the first part of such a password for a port.
   [[nodiscard]] bool may_have_delimiter_in_password() const {
     const auto separator = uri_.find("://");
     if (separator == uri_.npos) return false;
@@ -305,7 +305,8 @@ class UriParser {
     // The last two pairs are the typographic marks that editors and chat programs substitute.
     for (const auto& [open, close] :
          {Pair{"\"", "\""}, Pair{"'", "'"}, Pair{"`", "`"}, Pair{"\\\"", "\\\""},
-          Pair{"\xe2\x80\x9c", "\xe2\x80\x9d"}, Pair{"\xe2\x80\x98", "\xe2\x80\x99"}}) {
+          Pair{"\\'", "\\'"}, Pair{"\xe2\x80\x9c", "\xe2\x80\x9d"},
+          Pair{"\xe2\x80\x98", "\xe2\x80\x99"}}) {
       if (value.size() < open.size() + close.size() || !begins_with(value, open)) continue;
       if (value.substr(value.size() - close.size()) != close) continue;
       fail("the value of " + std::string(name) + " stands in quotes: write " + std::string(name) +
@@ -315,7 +316,7 @@ class UriParser {
   }
 
   /// Throws MalformedUri if the value of the parameter `name` has evidently swallowed another
-  /// parameter, as in `namespace=prod?retry_for=1m`, or a part of the separator, as in
+  /// parameter, as in `namespace=prod?retry_for=1m`, or the escape character of a '&', as in
   /// `namespace=prod\&retry_for=1m`. `following` is the query after the '&' that ends the value.
   void refuse_wrong_separator(std::string_view name, std::string_view value,
                               std::string_view following) const {
@@ -323,10 +324,11 @@ class UriParser {
     of_every_scheme.sentinel.emplace();
     of_every_scheme.tls.emplace();
     const auto known = known_parameters(of_every_scheme);
-    constexpr const char* separators = "?;, \\";
+    constexpr const char* separators = "?;, \\^`";  // the shells of Windows escape with ^ and `
     for (auto at = value.find_first_of(separators); at != value.npos;
          at = value.find_first_of(separators, at + 1)) {
       auto rest = value.substr(at + 1);
+      if (begins_with(rest, "u0026")) rest.remove_prefix(5);  // the escape for '&' in JSON
       // A generated password may end with any character.
       if (rest.empty() && name != "sentinel_password") rest = following;
       for (const auto& next : known) {
