@@ -53,7 +53,8 @@ std::string time_left_text(const std::optional<std::chrono::milliseconds>& time_
   return text.data();
 }
 
-/// Returns the name of a lock for the standard output. The name may be a misplaced URI.
+/// Formats the name of a lock for the standard output. Hides credentials, because the user may have
+/// passed a URI in place of the name.
 std::string name_text(const std::string& name) { return printable(without_credentials(name)); }
 
 /// Formats a value for --json. JSON must be UTF-8, so invalid bytes become U+FFFD.
@@ -222,7 +223,7 @@ std::optional<Marker> read_marker(const Target& target, const std::string& name)
 }
 
 /// Says on the standard error what else exists under `name`, after `show` or `reset` has found
-/// nothing. Otherwise an operator would take a job that hangs for one that is not running.
+/// nothing. Otherwise an operator would read "is free" while a `once` job of that name hangs.
 void mention_namesakes(Target target, const std::string& name) {
   target.endpoint.retry_for = std::chrono::milliseconds::zero();
   const redis_lock::Client client{target.endpoint};

@@ -58,8 +58,9 @@ std::string without_user_and_passwords(std::string uri) {
 /// the '=' of a line. Programs that load the file in different ways would then silently use
 /// different locks.
 ///
-/// Two differences are accepted, because many .env files have them. A bare '&' makes a shell assign
-/// nothing at all. A difference in the credentials is not silent, since Redis refuses them.
+/// Two kinds of shell syntax are accepted, because many .env files have them. One is an unquoted
+/// '&', with which a shell does not set REDIS_URL at all. The other is any syntax in the user name
+/// or a password: if a shell changes these, Redis refuses the login, so the mistake is noticed.
 bool has_shell_syntax(std::string_view value) {
   value = value.substr(0, value.find_last_not_of(" \t") + 1);
   const bool is_quoted = value.size() > 1 && value.front() == value.back() &&
@@ -140,7 +141,8 @@ class UriFinder {
     if (end_of_quotes == value.npos) {
       open_quote_ = value.front();
     } else {
-      // The text begins with the '=' or the closing quotation mark, so `A=REDIS_URL=1` is no match.
+      // Keep the '=' or the closing quotation mark at the start of `rest`. Otherwise the value in
+      // `A=REDIS_URL=1` would look like an assignment to REDIS_URL.
       const auto rest = is_quoted ? value.substr(end_of_quotes + 1) : line.substr(equals);
       needs_shell_ |= may_assign_uri(without_comment(rest, 0));
     }

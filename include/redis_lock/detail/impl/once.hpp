@@ -57,8 +57,8 @@ REDIS_LOCK_DEFINITION Once::Turn Once::await_turn(std::chrono::milliseconds max_
 
 REDIS_LOCK_DEFINITION void Once::store_marker(const std::function<bool()>& should_give_up) {
   // Giving up after retry_for would make the job run twice, although no other caller can begin it
-  // yet. So the retries end with the lease. But the lease may never end: it may have no expiry, and
-  // a server that is out of memory still renews it. The retries then end at `give_up_at`.
+  // yet. So the retries go on until the lease ends. A lease never ends if it has no expiry, or if
+  // a server that is out of memory keeps renewing it. In these cases, they end at `give_up_at`.
   const bool has_expiry = state().options().expire != no_expiry;
   auto give_up_at = after(Time::clock::now(), Options{}.expire);
   if (has_expiry) give_up_at = std::max(give_up_at, to_library_time(expires_at()));
