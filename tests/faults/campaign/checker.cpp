@@ -29,12 +29,21 @@ namespace {
 
 /// Returns whether a fault or a busy machine explains the error of `operation`. `failovers` are the
 /// times in which any master was being replaced.
-bool is_explained(const Operation& operation, const FaultTimes& times, const Spans& failovers) {
+bool is_explained(const Operation& operation, const OneLock& one, const Spans& failovers) {
+  const auto& times = one.times;
   const auto& error = operation.outcome;
   // Until a replica has replaced a master, the other masters of a cluster refuse commands too.
   if (error == "no-master")
     return times.disturbances.meets(operation.span) || failovers.meets(operation.span);
-  if (error == "refused") return times.refusals.meets(operation.span);
+  if (error == "refused") {
+    // If a short lease expires during the extend() of a QuorumLock, the error can repeat an earlier
+    // refusal of a node: see "When nodes fail" in docs/quorum.md.
+    const bool may_repeat = one.bounds.is_quorum && operation.what == "extend" &&
+                            operation.duration > milliseconds::zero() &&
+                            operation.span.length() >= operation.duration / 2;
+    return times.refusals.meets(
+        {may_repeat ? Time::min() : operation.span.begin, operation.span.end});
+  }
   return error == "connection_failed" || error == "timed_out" || error == "lease_lost" ||
          error == "loading";
 }
@@ -58,7 +67,7 @@ void check_outcomes(const OneLock& one, const Spans& failovers) {
     if (operation.outcome == "ok" || operation.outcome == "busy") continue;
     ++report.figures["errors"];
     ++report.figures["error of " + operation.what + ": " + operation.outcome];
-    if (!is_explained(operation, one.times, failovers)) {
+    if (!is_explained(operation, one, failovers)) {
       report.findings.push_back(
           {Violation::unexpected_error, operation.span.end,
            describe(one.timeline, operation) + " failed: " + operation.outcome});

@@ -169,6 +169,9 @@ INSTANTIATE_TEST_SUITE_P(
         {"ErrorAboutRefusedWritesNeedsSuchAFault",
          "1 unlocks 0-10 outcome=refused; server-stop 5-20 => unexpected error; "
          "disk-full|memory-full|replicas-missing 5-20 => nothing"},
+        {"ErrorOfAQuorumMayRepeatARefusalIfTheNewLeaseExpires",
+         "disk-full 0-10; 1 extends 5000-5025 lease=20 outcome=refused => unexpected error; "
+         "quorum => nothing; 2 extends 5000-5025 lease=500 outcome=refused => unexpected error"},
         {"SharedOverlapOfReadersIsNone",
          "1..9 shares 0-500 => nothing, acquisitions of read locks=9"},
         {"SharedOverlapIsNotExcusedIfAReaderCameAfterTheLoss",
