@@ -34,7 +34,9 @@ class LeftBehind : OneLock {
     const Operation* latest = nullptr;
     for (const auto* const acquisition : acquisitions_[sighting.process]) {
       const bool owns = may_own(*acquisition, sighting);
-      const auto end = owns ? end_of(*acquisition) : replaced_at(*acquisition, sighting);
+      const auto end = owns ? end_of(*acquisition)
+                            : std::max(replaced_at(*acquisition, sighting),
+                                       forgotten_until(*acquisition, sighting));
       if (end == Time::min()) continue;
       if (latest && end <= wanted_until) continue;
       wanted_until = std::max(wanted_until, end);
@@ -86,6 +88,15 @@ class LeftBehind : OneLock {
         last = std::max(last, std::min(fault.span.end, rest.end));
     }
     return last;
+  }
+
+  /// An acquisition that loses a reply releases its id, and continues under a fresh one. During a
+  /// promotion, that release may go to the old master. Returns until when the sighted id may stay
+  /// for this reason, or Time::min() if it cannot be such an id of `acquisition`.
+  [[nodiscard]] Time forgotten_until(const Operation& acquisition, const Sighting& sighting) const {
+    const bool may_be_forgotten =
+        acquisition.span.begin <= sighting.span.begin && times.forgets.meets(acquisition.span);
+    return may_be_forgotten ? acquisition.span.end + lock.lease : Time::min();
   }
 
   /// Returns until when the acquisition, or the hold that it began, may keep its id in Redis.

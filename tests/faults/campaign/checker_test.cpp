@@ -143,6 +143,9 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindIsNotTheEarlierIdOfAWriterIfTwoFaultsOverlap",
          "2 acquires 0-1 lease=60000 permits=any; 1 calls 10-9000 what=lock id=other; "
          "1 seen 100-8000; holder-stop 5-8500 process=2; server-stop 8100-8200 => nothing"},
+        {"LeftBehindMayBeAnAbandonedIdWhoseReleaseAPromotionLost",
+         "2 holds 0-2 lease=300000; 1 calls 100-2000 what=try_lock id=other; 1 seen 1500-20000; "
+         "promotion 5-50 => left behind; promotion 90-2100 => nothing"},
         {"LeftBehindMayStayForALongerLeaseOfItsHolder",
          "1 acquires 0-1; 1 unlocks 100-101 outcome=timed_out; 1 seen 1-5000 => left behind; "
          "1 extends 10-20 lease=5000 => nothing"},
