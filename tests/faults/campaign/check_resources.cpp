@@ -17,9 +17,10 @@ struct Limit {
 };
 
 /// Returns the limit of connections to one server, for `callers` threads that share a Client.
-Limit connection_limit(std::uint64_t callers) {
-  // The reserved connection, an extra one for renewals, and one for discovery.
-  constexpr std::uint64_t background = 3;
+Limit connection_limit(std::uint64_t callers, const Bounds& bounds) {
+  // The reserved connection, an extra one for renewals, and one for discovery. The locks of a
+  // quorum also share a channel to each node, and keep an overdue connection while they replace it.
+  const std::uint64_t background = bounds.is_quorum ? 5 : 3;
   // Each caller has the connection of its operation, and another for an ASK redirect or for the
   // release that precedes the operation. During a fault, it may also have a connection that is
   // closing.
@@ -30,7 +31,7 @@ Limit connection_limit(std::uint64_t callers) {
 Limit limit_of(const Record& usage, const Bounds& bounds) {
   const auto callers = static_cast<std::uint64_t>(usage.thread);
   const auto clients = bounds.is_quorum ? bounds.servers : 1;
-  const auto connections = connection_limit(callers);
+  const auto connections = connection_limit(callers, bounds);
   if (usage.what == "connections") return connections;
   if (usage.what == "descriptors") {
     // For each Client, the I/O loop and each caller have up to two descriptors that wake them.

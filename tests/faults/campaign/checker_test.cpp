@@ -151,7 +151,7 @@ INSTANTIATE_TEST_SUITE_P(
          "1 extends 10-20 lease=5000 => nothing"},
         {"OverLimitIsMoreThanThreeConnectionsForEachThread",
          "server-stop 0-100; 1 uses 10 count=9 => nothing, most connections of a worker=9; "
-         "1 uses 20 count=10 => over limit"},
+         "1 uses 20 count=10 => over limit; quorum => nothing; 1 uses 30 count=12 => over limit"},
         {"OverLimitCountsDescriptorsFromTheStart",
          "1 uses 0 what=descriptors count=5 outcome=start; "
          "1 uses 10 what=descriptors count=20 => nothing; "
