@@ -322,7 +322,7 @@ class Recipes : public ::testing::Test {
     const auto record = query(recipe_.query);
     if (record != recipe_.right) damage_ = trouble_ + ": the record is " + record;
     for (const auto& key : redis_.command("KEYS", "*").elements) {
-      if (!key.text.starts_with(key_namespace + ':'))
+      if (key.text.rfind(key_namespace + ':', 0) != 0)
         damage_ = trouble_ + ": the key " + key.text + " is outside the namespace";
     }
   }
