@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds and runs the tests, and prints a summary:
 #   tests/run.sh                the stage quick: the tests of the library, in less than five minutes
-#   tests/run.sh all            all tests, as CI runs them
+#   tests/run.sh all            all tests, as CI runs them: without the stages slow, valgrind and windows
 #   tests/run.sh asan valkey    only these stages
 # tests/README.md describes the stages. On Debian 12, the script first installs what is missing (as
 # root, or through sudo). The tests start their own servers, and do not use a running Redis service.
@@ -11,7 +11,9 @@ cd "$(dirname "$0")/.."
 # The first stages mostly wait, which leaves the processors free to build the later ones. The tests
 # of clang and gcc run compilers themselves, so they come last, when nothing is left to build. The
 # stage gcc includes the tests of quick.
-all_stages=(valkey slow valgrind pairwise tsan asan windows clang gcc)
+all_stages=(valkey pairwise tsan asan clang gcc)
+# These stages repeat tests of the others in another environment, and run only if they are named.
+longer_stages=(slow valgrind windows)
 source tests/support/install_missing.sh
 # What all stages but quick need, besides test_packages.
 tool_packages=(
@@ -47,8 +49,8 @@ case $* in
   all) stages=("${all_stages[@]}") ;;
 esac
 for stage in "${stages[@]}"; do
-  if [[ " quick ${all_stages[*]} " != *" $stage "* ]]; then
-    echo "There is no stage $stage. Give \"all\", or any of: quick ${all_stages[*]}" >&2
+  if [[ " quick ${all_stages[*]} ${longer_stages[*]} " != *" $stage "* ]]; then
+    echo "There is no stage $stage. Give \"all\", or any of: quick ${all_stages[*]} ${longer_stages[*]}" >&2
     exit 64
   fi
 done
@@ -146,6 +148,10 @@ run_stage() {
     windows) run=(tests/windows/run.sh "${options[@]}") ;;
     *) run=("${fixed_addresses[@]}" ctest --preset "$stage" "${options[@]}") ;;
   esac
+  if [[ $stage == gcc && " ${stages[*]} " == *" valkey "* ]]; then
+    # The stage valkey runs these programs, and the sanitizers run their tests on Redis.
+    run+=(-LE '^quick$' -LE '^(integration|faults)$')
+  fi
   SECONDS=0
   "${run[@]}" 2>&1 | tee "$log" || status=$?
   if read -r more_passed more_failed < <(test_counts "$log"); then

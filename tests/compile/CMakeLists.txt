@@ -57,7 +57,10 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")
     if(name STREQUAL "coroutine")
       set(standard 20)
     endif()
-    accepted(alone.${name} ${compiler} ${standard} ${thread_safety} ${source})
+    accepted(alone.${name} none ${standard} ${thread_safety} ${source})
+    if(compiler STREQUAL "any")  # CI leaves out the definitions, which are most of the work
+      accepted(declarations_alone.${name} any ${standard} ${thread_safety} -DREDIS_LOCK_SEPARATE_COMPILATION ${source})
+    endif()
   endforeach()
 endif()
 
@@ -67,13 +70,13 @@ if(TARGET redis_lock::tls)
   set(with_tls -DREDIS_LOCK_TLS)
 endif()
 set(whole_library ${with_tls} ${CMAKE_CURRENT_SOURCE_DIR}/every_member.cpp)
-accepted(cxx17 GNU 17 ${whole_library})
+accepted(cxx17 none 17 ${whole_library})  # CI has for_32_bits, which is C++17 too
 accepted(cxx23 GNU 23 ${whole_library})
-accepted(cxx20 Clang 20 ${whole_library})
+accepted(cxx20 none 20 ${whole_library})  # CI has no_rtti and tls_by_gcc
 accepted(no_rtti Clang 17 -fno-rtti ${whole_library})
 # Where the definitions of the library do not matter, they are left out: they are most of the work.
 set(declarations -DREDIS_LOCK_SEPARATE_COMPILATION)
-accepted(macros any 17 ${CMAKE_CURRENT_SOURCE_DIR}/macros.cpp)
+accepted(macros Clang 17 ${CMAKE_CURRENT_SOURCE_DIR}/macros.cpp)
 accepted(aggregates.cxx20 any 20 ${declarations} ${CMAKE_CURRENT_SOURCE_DIR}/aggregates.cpp)
 accepted(own_names GNU 17 ${declarations} ${CMAKE_CURRENT_SOURCE_DIR}/own_names.cpp)
 

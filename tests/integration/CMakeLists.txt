@@ -77,7 +77,7 @@ find_path(BOOST_ASIO_INCLUDE_DIR boost/asio.hpp)
 mark_as_advanced(ASIO_INCLUDE_DIR BOOST_ASIO_INCLUDE_DIR)
 if(ASIO_INCLUDE_DIR AND BOOST_ASIO_INCLUDE_DIR)
   set(sources asio_test.cpp)
-  if(NOT CMAKE_CXX_FLAGS MATCHES "sanitize=thread")  # which sees the same threads with either: both share their code
+  if(NOT is_sanitized OR REDIS_LOCK_EVERY_COMPILER)  # both kinds of Asio share the library's code
     list(APPEND sources boost_asio_test.cpp)
   endif()
   redis_lock_test(redis_lock_asio_test

@@ -77,8 +77,11 @@ if grep -q 'CPACK_COMPONENTS_ALL ".*command' "$build/CPackConfig.cmake"; then
 fi
 
 cmake -S "$here/find_package" -B "$work/by_cmake" -DCMAKE_CXX_COMPILER="$compiler" -DCMAKE_PREFIX_PATH="$root/usr"
-cmake --build "$work/by_cmake" --target consumer_of_compiled
-expect_consumer "$work/by_cmake/consumer_of_compiled"
+# This compiles the whole library, as package.compiled does, so it is one of the longer runs.
+if [[ ${REDIS_LOCK_LONG-} ]]; then
+  cmake --build "$work/by_cmake" --target consumer_of_compiled
+  expect_consumer "$work/by_cmake/consumer_of_compiled"
+fi
 
 # As a sysroot, which freedesktop's pkg-config puts in front of every path, the tree has files that do not name it.
 found=$(PKG_CONFIG_PATH=$root/usr/lib/$("$compiler" -print-multiarch)/pkgconfig:$root/usr/share/pkgconfig \
@@ -101,5 +104,7 @@ for standard in 17 20; do
 done
 "$compiler" -shared "$work/other.o" "${libraries[@]}" -o "$work/shared.so"
 ! nm -D --defined-only "$work/shared.so" | grep ' _Z[A-Z]*10redis_lock' || fail "a shared library exports the functions of redis_lock"
-"$compiler" -std=c++17 "${flags[@]}" "$here/main.cpp" "$work/by_cmake/one_folder/libredis_lock_compiled.a" "${libraries[@]}" -o "$work/by_pkg_config"
-expect_consumer "$work/by_pkg_config"
+if [[ ${REDIS_LOCK_LONG-} ]]; then
+  "$compiler" -std=c++17 "${flags[@]}" "$here/main.cpp" "$work/by_cmake/one_folder/libredis_lock_compiled.a" "${libraries[@]}" -o "$work/by_pkg_config"
+  expect_consumer "$work/by_pkg_config"
+fi
