@@ -118,6 +118,14 @@ TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
   EXPECT_EQ(leases.rule().held_until(), start + 200ms + 988ms);
 }
 
+TEST_F(QuorumStates, AreNotLostIfTheCopyOfARefusedReleaseHasFreedThem) {
+  leases.start_release(start + 100ms);
+  leases.on_failure(0, leases.take_request(0, start + 100ms), true, start + 101ms);
+  answer(1, leases.take_request(1, start + 100ms), grant, start + 101ms);
+  answer(0, leases.take_request(0, start + 110ms), gone, start + 111ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
+}
+
 TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {
   leases.start_extension(3s, start + 100ms);
   const auto one = leases.take_request(0, start + 100ms);

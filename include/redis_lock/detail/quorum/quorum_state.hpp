@@ -116,8 +116,7 @@ class QuorumState : Pinned {
     if (request.kind == Kind::read_holder) return waiter_.on_read_reply(node, request, answer, now);
     const bool is_release = request.kind == Kind::release;
     const bool had_key = node.key.exists();
-    const bool has_found_key =
-        !is_lost(answer.result) || (is_release && node.has_unanswered_release);
+    const bool has_found_key = !is_lost(answer.result) || (is_release && node.may_have_released);
     if (!rule_.on_reply(i, request, has_found_key, now)) return;
     if (phase_ == Phase::acquiring) waiter_.on_write_reply(node, request, now);
     node.last_result = answer.result;
@@ -150,6 +149,8 @@ class QuorumState : Pinned {
       if (!node.key.awaits_reply_to(request)) return;
       if (request.kind == Kind::blpop_then_set)
         waiter_.on_blpop_failure(node, request, is_refusal, now);
+      // The ReleaseOutbox resends a refused release too, and may free the key before our retry.
+      if (request.kind == Kind::release) node.may_have_released = true;
       is_refusal ? rule_.on_refused(i) : abandon_pending_write(i);
       node.other_id.clear();
     }
@@ -339,7 +340,6 @@ class QuorumState : Pinned {
   /// still run. A SET is undone by releasing its id.
   void abandon_pending_write(std::size_t i) {
     auto& node = nodes_[i];
-    if (node.key.pending_write() == Kind::release) node.has_unanswered_release = true;
     if (node.is_set_pending()) {
       node.may_have_abandoned_id = true;
       node.abandon_key();
