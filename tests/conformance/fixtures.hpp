@@ -11,7 +11,6 @@
 #include <shared_mutex>
 #include <string>
 #include <thread>
-#include <type_traits>
 #include <utility>
 #include <vector>
 
@@ -25,6 +24,7 @@
 #include <redis_lock/redis_lock.hpp>
 
 #include "support/eventually.hpp"
+#include "support/in_background.hpp"
 #include "support/no_lock_analysis.hpp"
 #include "support/redis_server.hpp"
 #include "support/unique_name.hpp"
@@ -88,13 +88,6 @@ struct SettableClock : std::chrono::system_clock {
 };
 
 inline constexpr std::chrono::seconds soon{10};
-
-/// std::async on a thread of its own: compiled once for each result, and not for each lambda of each mutex.
-template <class Function>
-auto in_background(Function&& function) {
-  using Result = std::invoke_result_t<Function>;
-  return std::async(std::launch::async, std::function<Result()>{std::forward<Function>(function)});
-}
 
 /// What another thread gets.
 template <class Function>

@@ -96,7 +96,7 @@ TEST_F(Claims, RevealADeadConnectionEvenIfTheLeaseIsShort) {
   Proxy proxy{server.endpoint()};
   servers.block();
   Lock lock{proxy.uri(), name, leased_for(1s)};
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(patience); });
+  auto waiter = in_background([&] { return lock.try_lock_for(patience); });
   ASSERT_TRUE(servers.are_waiting(1));
   const auto waits = proxy.seen("BLPOP");
   proxy.inject("BLPOP", Fault::lose_reply_and_stall);

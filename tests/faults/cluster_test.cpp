@@ -234,7 +234,7 @@ TEST_F(MovingSlot, IsFollowedByGuardedWritesAndTokens) {
   lock.unlock();
   std::swap(source, target);
   begin();
-  auto acquired = std::async(std::launch::async, [&] { return other.try_lock_for(patience); });
+  auto acquired = in_background([&] { return other.try_lock_for(patience); });
   EXPECT_EQ(acquired.wait_for(200ms), std::future_status::timeout) << "the fence may be anywhere";
   finish();
   EXPECT_TRUE(acquired.get());
@@ -292,7 +292,7 @@ class Reshard : public MovingSlot {
     };
     std::vector<std::future<void>> workers;
     for (unsigned i = 0; i < thread_count; ++i)
-      workers.push_back(std::async(std::launch::async, work, i));
+      workers.push_back(in_background([&, i] { return work(i); }));
     EXPECT_TRUE(eventually([&] { return busy.stats().released > 0; }));
     EXPECT_NO_THROW(move_slots(first, first + moving_slots - 1));
     has_ended = true;
@@ -382,8 +382,8 @@ TEST_F(MovingSlot, HalfMovedDoesNotEndTheWaitForAScript) {
   auto writes = writer.start_try_for(patience);
   EXPECT_TRUE(eventually([&] { return fleet().redis(key).exists("shared-lock:" + written); }));
   begin();
-  auto waits = std::async(std::launch::async, [&] { return second_permit.try_lock_for(patience); });
-  auto is_fenced = std::async(std::launch::async, [&] { return fenced_lock.lock(), true; });
+  auto waits = in_background([&] { return second_permit.try_lock_for(patience); });
+  auto is_fenced = in_background([&] { return fenced_lock.lock(), true; });
   auto reads = second_reader.start_try_for(patience);
   EXPECT_EQ(waits.wait_for(1s), std::future_status::timeout);
   for (auto* each : {&is_fenced, &reads, &writes})
@@ -459,7 +459,7 @@ TEST_F(MovingSlot, HalfMovedCostsAWaiterOneConnection) {
 TEST_F(MovingSlot, UnknownToItsTargetDelaysAnAcquisition) {
   Lock lock{client, name};
   fleet().set_migrating(slot(), target);
-  auto acquired = std::async(std::launch::async, [&] { return lock.try_lock(); });
+  auto acquired = in_background([&] { return lock.try_lock(); });
   EXPECT_EQ(acquired.wait_for(200ms), std::future_status::timeout);
   fleet().set_stable(slot());
   EXPECT_TRUE(acquired.get());

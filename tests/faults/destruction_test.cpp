@@ -110,7 +110,7 @@ TEST_F(ClosingLock, EndsTheReadLockThatItsOnLostWaitsFor) {
   another.lock();
   taken.set_value();
   ASSERT_TRUE(servers.are_waiting(1));
-  destroyed = std::async(std::launch::async, [&] { shared.reset(); });
+  destroyed = in_background([&] { shared.reset(); });
   auto future = ended.get_future();
   ASSERT_EQ(future.wait_for(patience), std::future_status::ready);
   EXPECT_EQ(future.get(), closed);

@@ -150,7 +150,7 @@ TEST_F(DoubtAtEachWait, KeepsNoWaiterFromTheLock) {
     proxy.inject("BLPOP", Fault::lose_request, 2'000);
     Lock lock{proxy.uri("retry_for=300"), name, leased_for(60s)};
     const auto before = proxy.accepted();
-    auto waiter = std::async(std::launch::async, [&] { lock.lock(); });
+    auto waiter = in_background([&] { lock.lock(); });
     EXPECT_EQ(waiter.wait_for(1s), std::future_status::timeout)
         << "the lock is held, Redis is there";
     EXPECT_TRUE(eventually([&] { return proxy.accepted() - before >= 4; })) << "it goes on trying";

@@ -105,7 +105,7 @@ TEST_P(RoleFairness, IsWokenWhenTheTimeOfMinHoldEnds) {
   // The other waiter has no Client: it takes the signal, and then looks once.
   LockActor user{role, servers.clients(), name, with(&Options::min_hold, 700ms, leased_for(600s))};
   user.acquire();
-  auto waiter = std::async(std::launch::async, [this] {
+  auto waiter = in_background([this] {
     Redis other{servers.server().endpoint()};
     const auto woken = other.command("BLPOP", servers.signal(), 20);
     return !woken.is_nil() && servers.ids().empty();
@@ -161,7 +161,7 @@ TEST_P(RoleFairness, AnotherObjectDoesNotOvertakeAfterADeferredRelease) {
   proxy.hold(1);
   const auto before = proxy.seen();
   first.unlock();
-  auto tries = std::async(std::launch::async, [&] { return next.try_once(); });
+  auto tries = in_background([&] { return next.try_once(); });
   ASSERT_TRUE(eventually([&] { return proxy.holds() && proxy.seen() >= before + 2; }));
   proxy.deliver_held();
   ASSERT_FALSE(tries.get());
@@ -214,7 +214,7 @@ using QueuedLock = OnOwnServer;
 TEST_F(QueuedLock, HasNoExpiryAfterAWaitIfNoneIsConfigured) {
   servers.block();
   Lock lock{server.uri(), name, leased_for(redis_lock::no_expiry)};
-  auto waiter = std::async(std::launch::async, [&] { lock.lock(); });
+  auto waiter = in_background([&] { lock.lock(); });
   EXPECT_TRUE(servers.are_waiting(1));
   servers.unblock();
   waiter.get();
@@ -261,9 +261,7 @@ TEST_F(QueuedLock, EndsWithinAProbeIntervalOfAMinHoldOverABorrowedContext) {
   const auto context = connect_hiredis(server.endpoint());
   Lock holder{context.get(), name, with(&Options::min_hold, 500ms, leased_for(600s))};
   holder.lock();
-  auto waiter = std::async(std::launch::async, [this] {
-    return Lock{server.uri(), name}.try_lock_for(patience);
-  });
+  auto waiter = in_background([this] { return Lock{server.uri(), name}.try_lock_for(patience); });
   ASSERT_TRUE(servers.are_waiting(1));
   holder.unlock();
   EXPECT_TRUE(waiter.get()) << "no thread of the holder wakes it";
@@ -370,9 +368,9 @@ TEST(WaitingWriter, KeepsTheWriterGateAfterQueueing) {
   SharedLock reading{client, "name"};
   reading.lock_shared();
   SharedLock first{client, "name"}, next{servers.clients().front(), "name"};
-  auto other = std::async(std::launch::async, [&] { return first.try_lock_for(1s); });
+  auto other = in_background([&] { return first.try_lock_for(1s); });
   ASSERT_TRUE(servers.are_waiting(1));
-  auto writer = std::async(std::launch::async, [&] { return next.try_lock_for(patience); });
+  auto writer = in_background([&] { return next.try_lock_for(patience); });
   EXPECT_FALSE(other.get());
   ASSERT_TRUE(eventually([&] { return servers.ids().size() == 1; }));
   const auto id = servers.ids();

@@ -23,8 +23,7 @@ class NamedHolder : public OnOwnServer {
                                              const Operation& operation) {
     lock.lock();
     proxy.hold(command);
-    auto crossing = std::async(std::launch::async,
-                               [&] { return error_of([&] { return operation(lock), 0; }); });
+    auto crossing = in_background([&] { return error_of([&] { return operation(lock), 0; }); });
     EXPECT_TRUE(eventually([this] { return proxy.holds(); }));
     lock.unlock();
     proxy.deliver_held();

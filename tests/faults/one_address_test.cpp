@@ -114,7 +114,7 @@ TEST_F(OneAddress, ProbesAtTheNewPrimaryVouchForNoWaitAtTheOldOne) {
   Lock held{client, "held", leased_for(60s)}, lock{client, "job"};
   held.lock();
   next.command("SET", "lock:held", held.id(), "PX", 60'000);
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(60s); });
+  auto waiter = in_background([&] { return lock.try_lock_for(60s); });
   EXPECT_TRUE(eventually([&] { return old.info("blocked_clients") == 1; }));
 
   address.lead_to(next_server.endpoint());
@@ -134,7 +134,7 @@ TEST_F(OneAddress, AWaiterFollowsARenewalThatOnlyTheNewPrimaryAccepts) {
   Lock held{client, "held", renewed_for(6s)}, lock{client, "job"};
   held.lock();
   next.command("SET", "lock:held", held.id(), "PX", 60'000);
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(30s); });
+  auto waiter = in_background([&] { return lock.try_lock_for(30s); });
   EXPECT_TRUE(eventually([&] { return old.info("blocked_clients") == 1; }));
 
   address.lead_to(next_server.endpoint());
@@ -148,7 +148,7 @@ TEST_F(OneAddress, AWaiterLeavesAPrimaryThatHangs) {
   old.say("SET lock:job somebody PX 600000");
   next.say("SET lock:job somebody PX 600000");
   Lock lock{address.uri("command_timeout=500"), "job"};
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(60s); });
+  auto waiter = in_background([&] { return lock.try_lock_for(60s); });
   EXPECT_TRUE(eventually([&] { return old.info("blocked_clients") == 1 && address.open() == 2; }));
 
   // The reserved connection is closed, so the probe is answered in time by the new primary.

@@ -40,7 +40,7 @@ TEST_F(Silence, IsRetriedForALongRetryFor) {
   Lock blocking{client, "blocking"}, asynchronous{client, "asynchronous"};
   proxy.pause();
   auto wait = begin(asynchronous);
-  auto call = std::async(std::launch::async, [&] { blocking.lock(); });
+  auto call = in_background([&] { blocking.lock(); });
   expect_to_outlast(call);
   EXPECT_EQ(error_of([&] { call.get(); }), std::error_code{});
   EXPECT_TRUE(wait.get().guard.owns_lock());
@@ -68,9 +68,8 @@ TEST_F(Silence, DelaysAGuardedWriteUntilTheServerReplies) {
   Lock lock{proxy.uri("command_timeout=1s&retry_for=1m&max_idle=0"), "job"};
   lock.lock();
   begin_restart();
-  auto call = std::async(std::launch::async, [&] {
-    return lock.guarded_eval("return redis.call('INCR', KEYS[1])", {"count"}).integer;
-  });
+  auto call = in_background(
+      [&] { return lock.guarded_eval("return redis.call('INCR', KEYS[1])", {"count"}).integer; });
   expect_to_outlast(call, 1300ms);
   EXPECT_EQ(call.get(), 1);
 }
@@ -84,7 +83,7 @@ TEST_F(Silence, DelaysAnUnlockAfterAnotherHasEndedWithItsLease) {
   std::error_code error;
   brief.unlock(error);
   EXPECT_TRUE(error);
-  auto call = std::async(std::launch::async, [&] { lasting.unlock(error); });
+  auto call = in_background([&] { lasting.unlock(error); });
   expect_to_outlast(call);
   call.get();
   EXPECT_EQ(error, std::error_code{});
@@ -92,7 +91,7 @@ TEST_F(Silence, DelaysAnUnlockAfterAnotherHasEndedWithItsLease) {
 
 TEST_F(Silence, DelaysTheMarkerOfAFinishedJob) {
   std::promise<void> finished;
-  auto call = std::async(std::launch::async, [&] {
+  auto call = in_background([&] {
     return redis_lock::call_once(Client{proxy.uri(long_retry)}, "job", 1h, [&] {
       proxy.pause();
       finished.set_value();
@@ -176,7 +175,7 @@ TEST_F(SharedOutage, FailsAllWaitersForAValueTogether) {
   redis_lock::Cache cache{
       Client{proxy.uri("connect_timeout=20s&command_timeout=20s&retry_for=200ms")}};
   redis.command("SET", "lock:cache:page", "somebody", "PX", 600'000);
-  auto calls = std::async(std::launch::async, [&] {
+  auto calls = in_background([&] {
     in_threads(count, [&](int) {
       EXPECT_EQ(error_of([&] { return cache.get_or_create("page", 1min, [] { return "own"; }); }),
                 errc::connection_failed);

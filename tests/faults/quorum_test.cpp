@@ -331,7 +331,7 @@ TEST_F(QuorumFarNode, ConnectsToAllCallersAtOnce) {
   const Stopwatch watch;
   std::vector<std::future<bool>> all;
   for (int i = 0; i < callers; ++i) {
-    all.push_back(std::async(std::launch::async, [this, i] {
+    all.push_back(in_background([this, i] {
       QuorumLock lock{clients_of_all, std::to_string(i)};
       lock.lock();
       return lock.owns_lock();

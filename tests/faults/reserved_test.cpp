@@ -113,7 +113,7 @@ TEST_F(ReservedConnection, MakesTheDocumentedFormulaTrue) {
   SyncLog<int> order;
   std::vector<std::future<void>> turns;
   for (int i = 0; i < waiters; ++i) {
-    turns.push_back(std::async(std::launch::async, [&, i] {
+    turns.push_back(in_background([&, i] {
       Lock lock{server.uri(), "job"};
       const std::lock_guard guard{lock};
       order.add(i);
@@ -177,7 +177,7 @@ TEST_F(ReservedConnection, CarriesTheNextProbeAfterSplitKeysHaveFailedOne) {
   Lock held{client, "held", leased_for(60s)}, lock{client, "busy"};
   held.lock();
   balancer.lead_to(server.endpoint());
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(100s); });
+  auto waiter = in_background([&] { return lock.try_lock_for(100s); });
   EXPECT_TRUE(eventually([&] { return probes >= 2; }, 30s));
   EXPECT_EQ(balancer.open(), 2U) << "no probe was retried on a new connection";
   (void)Lock{server.uri(), "busy"}.reset();
@@ -202,7 +202,7 @@ TEST_F(ReservedConnection, OutlivesARefusalOfAllWrites) {
 TEST_F(ReservedConnection, OutlivesTimeoutsThatDeadlinesBringForward) {
   const Client client{server.uri("command_timeout=60s")};
   Lock lock{client, "busy"}, other{client, "other"}, held{client, "held", renewed_for(900ms)};
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(100s); });
+  auto waiter = in_background([&] { return lock.try_lock_for(100s); });
   EXPECT_TRUE(are_blocked(1));
   const auto blocked = redis.clients_with(" flags=b");
   held.lock();
@@ -219,7 +219,7 @@ TEST_F(ReservedConnection, OutlivesTimeoutsThatDeadlinesBringForward) {
 
 TEST_F(ReservedConnection, IsOpenedWhenAWaitBegins) {
   Lock lock{server.uri(), "busy"};
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(60s); });
+  auto waiter = in_background([&] { return lock.try_lock_for(60s); });
   EXPECT_TRUE(are_connected(2));
   EXPECT_THAT(redis.clients_with(" cmd=NULL"), Not(IsEmpty())) << "before the first probe";
   (void)Lock{server.uri(), "busy"}.reset();
@@ -229,7 +229,7 @@ TEST_F(ReservedConnection, IsOpenedWhenAWaitBegins) {
 TEST_F(ReservedConnection, ThatCannotBeOpenedEndsNoWait) {
   allow_connections(1);
   Lock lock{server.uri("command_timeout=1s"), "busy"};
-  auto waiter = std::async(std::launch::async, [&] { return lock.try_lock_for(60s); });
+  auto waiter = in_background([&] { return lock.try_lock_for(60s); });
   EXPECT_TRUE(are_blocked(1));
   const auto blocked = redis.clients_with(" flags=b");
   // One refusal when the wait begins, and one for each probe. Six probes, 300 ms apart, take longer

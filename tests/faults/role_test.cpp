@@ -124,7 +124,7 @@ constexpr auto short_timeout = "command_timeout=400";
 TEST_P(RoleFault, AFrozenServerIsAnErrorForWaiters) {
   servers.block();
   LockActor user{role, servers.clients(short_timeout), name, leased_for(600s)};
-  auto waiter = std::async(std::launch::async, [&] { return error_of([&] { user.acquire(); }); });
+  auto waiter = in_background([&] { return error_of([&] { user.acquire(); }); });
   ASSERT_TRUE(servers.are_waiting(1));
   servers.pause();
   const bool ends = waiter.wait_for(soon) == std::future_status::ready;

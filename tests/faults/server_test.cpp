@@ -60,7 +60,7 @@ TEST_P(RefusingServer, IsRetriedByEachOperation) {
   expect_ridden_out(user.start_try_for(20s));
   if (role != Role::reader) {
     begin();
-    expect_ridden_out(std::async(std::launch::async, [&] {
+    expect_ridden_out(in_background([&] {
       user.extend(600s);
       return true;
     }));
@@ -242,7 +242,7 @@ TEST(ServerThatPostponesWrites, IsWaitedForWhileItAnswersPings) {
   redis.command("CLIENT", "PAUSE", 600'000, "WRITE");
   const Client client{server.uri("command_timeout=200&retry_for=20s")};
   Lock lock{client, "job"}, polled{client, "polled"};
-  auto locks = std::async(std::launch::async, [&] { return lock.lock(), true; });
+  auto locks = in_background([&] { return lock.lock(), true; });
   auto polls = begin(polled);
   EXPECT_EQ(locks.wait_for(1s), std::future_status::timeout);
   EXPECT_FALSE(polls.was_called());

@@ -27,8 +27,7 @@ class ShorteningExtension : public OnEachRole {
   /// Calls `lock.extend(lease)` on another thread. The future has the error, if there is one.
   template <class AnyLock>
   static std::future<std::error_code> start_extend(AnyLock& lock, milliseconds lease) {
-    return std::async(std::launch::async,
-                      [&lock, lease] { return error_of([&] { lock.extend(lease); }); });
+    return in_background([&lock, lease] { return error_of([&] { lock.extend(lease); }); });
   }
 
   Proxies proxies{servers};
@@ -71,7 +70,7 @@ TEST_P(ShorteningExtension, IsRetriedWhileRedisRefusesIt) {
   LockActor user{role, servers.clients("retry_for=1m"), name, leased_for(1h)};
   user.acquire();
   servers.command("CONFIG", "SET", "min-replicas-to-write", 1);
-  auto extension = std::async(std::launch::async, [&] { user.extend(10min); });
+  auto extension = in_background([&] { user.extend(10min); });
   // The nodes of a QuorumLock have reached their longest back-off by then.
   EXPECT_EQ(extension.wait_for(role == Role::quorum ? 3s : 200ms), std::future_status::timeout);
   servers.command("CONFIG", "SET", "min-replicas-to-write", 0);
@@ -116,8 +115,7 @@ TEST_F(ShortenedLease, StaysLostAfterALateRefusal) {
   lock.lock();
   lock.extend();
   proxy.hold("EVALSHA");
-  auto extension =
-      std::async(std::launch::async, [&] { return error_of([&] { lock.extend(50ms); }); });
+  auto extension = in_background([&] { return error_of([&] { lock.extend(50ms); }); });
   EXPECT_TRUE(eventually([&] { return !lock.owns_lock(); }));
   redis.command("CONFIG", "SET", "min-replicas-to-write", 1);
   proxy.deliver_held();

@@ -97,7 +97,7 @@ TEST_F(SuspendedLock, FindsTheServerWhenItWakesBetweenConnections) {
   Proxy proxy{server.endpoint(), Transport::tcp};
   proxy.inject("BLPOP", Fault::lose_request, 2'000);
   Lock lock{proxy.uri("retry_for=200"), name, leased_for(60s)};
-  auto waiter = std::async(std::launch::async, [&] { lock.lock(); });
+  auto waiter = in_background([&] { lock.lock(); });
   ASSERT_TRUE(eventually([&] { return proxy.seen("BLPOP") >= 8; }));  // its pauses are long by now
   suspend_for(1s);
   servers.unblock();
@@ -116,7 +116,7 @@ class WaitLimit : public OnOwnServer {
     redis_lock::MultiLock locks{own, {"a", "b"}, renewed_for(1h)};
     Lock rival{server.uri(), "b", leased_for(1h)};
     rival.lock();
-    auto both = std::async(std::launch::async, [&] { return acquire(locks); });
+    auto both = in_background([&] { return acquire(locks); });
     const auto is_waiting = [&] { return redis.info("blocked_clients") == 1; };
     EXPECT_TRUE(eventually(is_waiting));
     for (int second = 0; second < 12; ++second) {

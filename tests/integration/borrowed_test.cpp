@@ -58,8 +58,7 @@ TEST_F(BorrowedContext, WorksForItsOwnerAfterAnArrayThatTookSeveralReads) {
 
 TEST_F(BorrowedContext, WorksForItsOwnerAfterAWait) {
   held_by_somebody();
-  auto release = std::async(std::launch::async,
-                            [&] { return are_waiting(1) && released_by("somebody") == 0; });
+  auto release = in_background([&] { return are_waiting(1) && released_by("somebody") == 0; });
   Lock lock{context.get(), name};
   lock.lock();
   EXPECT_TRUE(release.get());

@@ -246,8 +246,7 @@ class CacheRefresh : public CacheOnRedis {
 TEST_F(CacheRefresh, IsMadeByOneCallerWhileOthersGetTheOldValue) {
   const auto create = [&] {
     EXPECT_EQ(get_or_create([] { return "a second one"; }), "old") << "in the same thread";
-    auto other = std::async(std::launch::async,
-                            [&] { return get_or_create([] { return "a second one"; }); });
+    auto other = in_background([&] { return get_or_create([] { return "a second one"; }); });
     EXPECT_EQ(other.get(), "old");
     return "new";
   };
@@ -329,7 +328,7 @@ class CacheWaiters : public CacheOnRedis {
 
   /// Calls get_or_create() in another thread.
   [[nodiscard]] Value ask(const Client& by) {
-    return std::async(std::launch::async, [this, by] {
+    return in_background([this, by] {
       return Cache{by}.get_or_create(name, 60s, [] { return std::string("own"); });
     });
   }
@@ -420,7 +419,7 @@ TEST_F(CacheWaiters, AllGetTheValueWhileTheLockIsHeld) {
 
 TEST_F(CacheWaiters, GetTheValueAlthoughQueuedAfterLockWaiters) {
   std::promise<void> stores;
-  auto maker = std::async(std::launch::async, [&] {
+  auto maker = in_background([&] {
     return cache.get_or_create(name, 60s, [&] {
       stores.get_future().wait();
       return "made";
@@ -428,7 +427,7 @@ TEST_F(CacheWaiters, GetTheValueAlthoughQueuedAfterLockWaiters) {
   });
   ASSERT_TRUE(eventually([this] { return redis.exists("lock:cache:" + name); }));
   Lock plain = cache.lock(name);  // for a refresh
-  auto locked = std::async(std::launch::async, [&] { plain.lock(); });
+  auto locked = in_background([&] { plain.lock(); });
   ASSERT_TRUE(are_waiting(1));
   auto behind = wait_as_another_process(1);
   stores.set_value();
@@ -444,7 +443,7 @@ TEST_F(CacheWaiters, WakeAPlainWaiterAmongThem) {
   Lock maker = cache.lock(name), plain = cache.lock(name);
   maker.lock();
   auto before = wait_as_another_process(0);
-  auto locked = std::async(std::launch::async, [&] { plain.lock(); });
+  auto locked = in_background([&] { plain.lock(); });
   ASSERT_TRUE(are_waiting(2));
   auto behind = wait_as_another_process(2);
   maker.guarded_set("cache:" + name, "made");
@@ -497,7 +496,7 @@ TEST(CacheTenants, ShareNoComputation) {
     std::future<std::string> blue;
     const auto create_red = [&] {
       EXPECT_EQ(get_blue(), "blue") << "it is no recursion";
-      blue = std::async(std::launch::async, get_blue);
+      blue = in_background(get_blue);
       EXPECT_EQ(blue.wait_for(patience), std::future_status::ready) << uris.second;
       return "red";
     };
@@ -655,7 +654,7 @@ TEST_F(CacheInTrouble, AfterMaxWaitComputesWithoutStoring) {
 
 TEST_F(CacheInTrouble, KeepsToMaxWaitBesideAThreadThatHasNoLimit) {
   std::promise<void> has_begun, may_end;
-  auto unlimited = std::async(std::launch::async, [&] {
+  auto unlimited = in_background([&] {
     return cache.get_or_create("key", 60s, [&] {
       has_begun.set_value();
       may_end.get_future().wait_for(patience);
@@ -721,8 +720,7 @@ TEST_F(CacheInTrouble, DoesNotShareAComputationThatBeganEarlier) {
     return std::to_string(read);
   };
   const auto request = [&] {
-    return std::async(std::launch::async,
-                      [&] { return cache.get_or_create("key", 60s, create, options, terms); });
+    return in_background([&] { return cache.get_or_create("key", 60s, create, options, terms); });
   };
   auto before = request();
   ASSERT_TRUE(eventually([&] { return calls == 1; }));

@@ -392,7 +392,7 @@ TEST_F(EndedWaitsOfLock, CallbackMayAcquireByAnotherThread) {
   bool acquired = false;
   lock.emplace(client, name, ending_with([&](auto) {
                  redis.command("DEL", key);
-                 acquired = std::async(std::launch::async, [&] { return lock->try_lock(); }).get();
+                 acquired = in_background([&] { return lock->try_lock(); }).get();
                }));
   EXPECT_FALSE(lock->try_lock());
   EXPECT_TRUE(acquired) << "the callback is called inside the queue of threads";
@@ -460,7 +460,7 @@ TEST_F(CallOnceUntilStopped, EndsItsWait) {
   Lock runner{client, "once:" + name};
   runner.lock();
   std::stop_source stop;
-  auto waits = std::async(std::launch::async, [&] {
+  auto waits = in_background([&] {
     return error_of([&] {
       return redis_lock::call_once(
           client, name, 60s, [] {}, {}, stop.get_token());
@@ -478,7 +478,7 @@ TEST_F(CallOnceUntilStopped, EndsItsWaitForRedis) {
   for (const bool is_frozen : {true, false}) {
     is_frozen ? server.pause() : server.kill();
     std::stop_source stop;
-    auto waits = std::async(std::launch::async, [&] {
+    auto waits = in_background([&] {
       return error_of([&] {
         return redis_lock::call_once(
             patient, name, 60s, [] {}, {}, stop.get_token());

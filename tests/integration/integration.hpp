@@ -27,6 +27,7 @@
 #include "support/child.hpp"
 #include "support/eventually.hpp"
 #include "support/fake_server.hpp"
+#include "support/in_background.hpp"
 #include "support/no_lock_analysis.hpp"
 #include "support/proxy.hpp"
 #include "support/redis.hpp"

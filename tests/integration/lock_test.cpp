@@ -157,8 +157,7 @@ class LockTimed : public OnRedis {
  protected:
   /// Begins to wait until that time, and checks that the wait goes on.
   [[nodiscard]] std::future<bool> start_until(WallClock::time_point deadline) {
-    auto waiting =
-        std::async(std::launch::async, [this, deadline] { return lock.try_lock_until(deadline); });
+    auto waiting = in_background([this, deadline] { return lock.try_lock_until(deadline); });
     EXPECT_EQ(waiting.wait_for(20ms), std::future_status::timeout);
     return waiting;
   }

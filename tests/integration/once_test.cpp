@@ -48,10 +48,10 @@ TEST_F(CallOnce, TimedTryTellsBusyFromDone) {
   const auto job = [&] {
     for (const auto max_wait : {milliseconds::min(), 0ms, 100ms}) {
       const Stopwatch watch;
-      EXPECT_EQ(std::async(std::launch::async, try_for, max_wait).get(), OnceResult::busy);
+      EXPECT_EQ(in_background([&] { return try_for(max_wait); }).get(), OnceResult::busy);
       EXPECT_GE(watch.elapsed(), max_wait);
     }
-    patient = std::async(std::launch::async, try_for, no_expiry);
+    patient = in_background([&] { return try_for(no_expiry); });
     EXPECT_TRUE(are_waiting(1));
   };
   EXPECT_EQ(try_call_once_for(client, name, 60s, job, 0ms), OnceResult::ran);
@@ -63,9 +63,8 @@ TEST_F(CallOnce, TimedTryTellsBusyFromDone) {
 TEST_F(CallOnce, TimedTryAcceptsAnyDuration) {
   using Seconds = std::chrono::duration<double>;
   const auto start = [&](auto max_wait) {
-    return std::async(std::launch::async, [this, max_wait] {
-      return try_call_once_for(client, name, 60s, counting, max_wait);
-    });
+    return in_background(
+        [this, max_wait] { return try_call_once_for(client, name, 60s, counting, max_wait); });
   };
   std::vector<std::future<OnceResult>> patient;
   const auto job = [&] {
@@ -86,8 +85,8 @@ TEST_F(CallOnce, TimedTryAcceptsAnyDuration) {
 TEST_F(CallOnce, TimedTryRunsIfTheOtherCallerFails) {
   Lock runner{client, "once:" + name};
   runner.lock();
-  auto result = std::async(std::launch::async,
-                           [&] { return try_call_once_for(client, name, 60s, counting, 10min); });
+  auto result =
+      in_background([&] { return try_call_once_for(client, name, 60s, counting, 10min); });
   EXPECT_TRUE(are_waiting(1));
   runner.unlock();
   EXPECT_EQ(result.get(), OnceResult::ran);
@@ -98,7 +97,7 @@ TEST_F(CallOnce, TimedTryRunsIfTheOtherCallerFails) {
 TEST_F(CallOnce, ExceptionPassesTheTurnOn) {
   std::future<bool> next;
   const auto fail = [&] {
-    next = std::async(std::launch::async, [this] { return call(); });
+    next = in_background([this] { return call(); });
     EXPECT_TRUE(are_waiting(1));
     throw std::out_of_range("no report");
   };
@@ -177,9 +176,9 @@ TEST_F(CallOnce, RetriesItsMarkerWhileAnotherScriptIsSlow) {
     observer.command("DEL", marker);
     std::future<void> script, killer;
     const auto job = [&] {
-      script = std::async(std::launch::async, [&] { slow.command("EVAL", "while 1 do end", 0); });
+      script = in_background([&] { slow.command("EVAL", "while 1 do end", 0); });
       EXPECT_TRUE(eventually([&] { return observer.command("GET", marker).is_error(); }));
-      killer = std::async(std::launch::async, [&] {
+      killer = in_background([&] {
         std::this_thread::sleep_for(300ms);
         observer.command("SCRIPT", "KILL");
       });
@@ -198,7 +197,7 @@ TEST_F(CallOnce, RetriesItsMarkerWhileRedisIsOutOfMemory) {
   std::future<void> repair;
   const auto job = [&] {
     admin.command("CONFIG", "SET", "maxmemory", 1);
-    repair = std::async(std::launch::async, [&, before = proxy.seen("EVAL")] {
+    repair = in_background([&, before = proxy.seen("EVAL")] {
       EXPECT_TRUE(eventually([&] { return proxy.seen("EVAL") >= before + 3; }));
       admin.command("CONFIG", "SET", "maxmemory", 0);
     });

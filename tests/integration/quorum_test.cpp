@@ -112,7 +112,7 @@ TEST_F(QuorumWaiter, GetsTheLockWhenMinHoldEnds) {
   EXPECT_TRUE(eventually([&] {
     holder.lock();
     const Stopwatch watch;
-    auto waited = std::async(std::launch::async, [&] {
+    auto waited = in_background([&] {
       const std::lock_guard guard{waiter};
       return watch.elapsed();
     });
@@ -240,7 +240,7 @@ TEST_F(Replicated, LockReturnsWhenTheReplicasHaveIt) {
   replicas[1]->pause();
   EXPECT_TRUE(Lock(client, "x", acked_by(1)).try_lock()) << "one is not needed";
   Lock lock{client, "x", acked_by(2)};
-  auto locked = std::async(std::launch::async, [&] { lock.lock(); });
+  auto locked = in_background([&] { lock.lock(); });
   ASSERT_TRUE(somebody_waits());
   EXPECT_EQ(locked.wait_for(0ms), std::future_status::timeout);
   replicas[1]->resume();

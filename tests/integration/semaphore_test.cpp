@@ -22,8 +22,8 @@ TEST_F(SemaphorePermits, ResetFreesAllAndWakesAll) {
   first.acquire();
   second.acquire();
   Semaphore fourth{client, name, 2};
-  auto one = std::async(std::launch::async, [&] { third.acquire(); });
-  auto two = std::async(std::launch::async, [&] { fourth.acquire(); });
+  auto one = in_background([&] { third.acquire(); });
+  auto two = in_background([&] { fourth.acquire(); });
   ASSERT_TRUE(are_waiting(2));
   EXPECT_FALSE(first.reset("nobody"));
   EXPECT_TRUE(first.reset());

@@ -32,7 +32,7 @@ class SeveralLocks : public OnRedis {
 template <class First, class Second>
 void expect_locked_in_order(First& first, Second& second, Second& rival_of_second) {
   rival_of_second.lock();
-  auto both = std::async(std::launch::async, [&] {
+  auto both = in_background([&] {
     const std::scoped_lock guard{second, first};
     return first.owns_lock() && second.owns_lock();
   });
@@ -80,7 +80,7 @@ TEST_F(SeveralLocks, WaitForAPermitOfTheSameNameInAnotherNamespace) {
   const Client staging{server.uri("command_timeout=5s&namespace=staging")};
   Semaphore first{plain, a, 1}, second{staging, a, 1}, rival{staging, a, 1};
   rival.lock();
-  auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{first, second}; });
+  auto both = in_background([&] { const std::scoped_lock guard{first, second}; });
   Redis redis_of_server{server.without_tls()};
   EXPECT_TRUE(eventually([&] { return redis_of_server.info("blocked_clients") == 1; }));
   EXPECT_TRUE(first.owns_lock());
@@ -96,7 +96,7 @@ TEST_F(SeveralLocks, MayBeAdoptedOrMixedWithOtherMutexes) {
   {
     const std::scoped_lock all{first, mutex, second};
     EXPECT_TRUE(is_held(a) && is_held(b));
-    EXPECT_FALSE(std::async(std::launch::async, [&] { return mutex.try_lock(); }).get());
+    EXPECT_FALSE(in_background([&] { return mutex.try_lock(); }).get());
   }
   std::lock(first, mutex);
   { const std::scoped_lock adopted{std::adopt_lock, first, mutex}; }
@@ -133,7 +133,7 @@ TEST_F(SeveralLocks, OnlyTryAnEarlierLockAfterTheirFirstRestart) {
   Lock first{client, a, options}, second{client, b};
   Lock rival_of_first{test_uri(), a}, rival_of_second{test_uri(), b};
   rival_of_second.lock();
-  auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{first, second}; });
+  auto both = in_background([&] { const std::scoped_lock guard{first, second}; });
   EXPECT_TRUE(eventually([&] { return client.stats().released == 1; }));
   rival_of_first.lock();
   rival_of_second.unlock();
@@ -168,7 +168,7 @@ TEST_F(SeveralLocks, MayBeTwoPermitsOfOneSemaphore) {
 TEST_F(SeveralLocks, DoNotKeepOnePermitWhileTheyWaitForAnother) {
   Semaphore one{client, a, 2}, other{client, a, 2}, rival{client, a, 2};
   rival.lock();
-  auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{one, other}; });
+  auto both = in_background([&] { const std::scoped_lock guard{one, other}; });
   EXPECT_TRUE(eventually([&] { return client.stats().released > 0; }));
   EXPECT_LT(client.stats().longest_hold, 500ms) << "the usual wait limit is longer";
   rival.unlock();
@@ -215,7 +215,7 @@ TEST_F(SeveralLocks, RetryAnOutageForLongerThanTheyWaitForAHolder) {
   Proxy proxy{server.endpoint()};
   proxy.refuse_connections();
   Lock first{client, a, impatient()}, second{proxy.uri("retry_for=1m&command_timeout=5s"), b};
-  auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{first, second}; });
+  auto both = in_background([&] { const std::scoped_lock guard{first, second}; });
   EXPECT_EQ(both.wait_for(600ms), std::future_status::timeout);
   proxy.refuse_connections(false);
   EXPECT_NO_THROW(both.get());
@@ -224,7 +224,7 @@ TEST_F(SeveralLocks, RetryAnOutageForLongerThanTheyWaitForAHolder) {
 TEST_F(SeveralLocks, DoNotSpendALeaseOnWaiting) {
   FakeLock first{client, a, leased_for(1s)}, second{client, b}, rival{client, b};
   rival.lock();
-  auto both = std::async(std::launch::async, [&] { const std::scoped_lock guard{first, second}; });
+  auto both = in_background([&] { const std::scoped_lock guard{first, second}; });
   EXPECT_TRUE(eventually([&] { return client.stats().released == 1; }));
   EXPECT_LT(client.stats().longest_hold, 500ms) << "the usual wait limit is longer";
   rival.unlock();
@@ -309,7 +309,7 @@ TEST_F(AMultiLock, HasOneDeadlineAndHoldsNothingAfterIt) {
 
   first.lock();
   const Stopwatch watch;
-  auto attempt = std::async(std::launch::async, [&] { return locks.try_lock_for(1500ms); });
+  auto attempt = in_background([&] { return locks.try_lock_for(1500ms); });
   std::this_thread::sleep_for(1200ms);
   first.unlock();
   EXPECT_FALSE(attempt.get());
@@ -408,7 +408,7 @@ TEST_F(AMultiLock, HoldsNothingAfterAStopRequest) {
   Lock rival{client, b};
   rival.lock();
   std::stop_source source;
-  auto attempt = std::async(std::launch::async, [&] { return locks.lock(source.get_token()); });
+  auto attempt = in_background([&] { return locks.lock(source.get_token()); });
   EXPECT_TRUE(eventually([&] { return is_held(a) && somebody_waits(); }));
   source.request_stop();
   EXPECT_FALSE(attempt.get());

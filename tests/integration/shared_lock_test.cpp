@@ -42,7 +42,7 @@ TEST_F(SharedLocking, ThrowIfLostIsAboutWhatTheThreadHas) {
   const auto reported = [&] { return error_of([&] { used.throw_if_lost(); }); };
   used.lock_shared();
   EXPECT_FALSE(reported());
-  EXPECT_EQ(std::async(std::launch::async, reported).get(), errc::not_owned);
+  EXPECT_EQ(in_background(reported).get(), errc::not_owned);
   EXPECT_TRUE(eventually([&] { return reported() == errc::lease_lost; }));
   used.unlock_shared();
   used.lock();
@@ -82,7 +82,7 @@ TEST_F(SharedLocking, ResetOfAnIdEndsThatReadLock) {
 TEST_F(SharedLocking, AReadLockWhoseThreadHasEndedEndsWithItsGuard) {
   const auto read = [&] { return std::shared_lock{lock}; };
   {
-    const auto guard = std::async(std::launch::async, read).get();
+    const auto guard = in_background(read).get();
     std::promise<void> end;
     std::thread reader{[&] {
       const auto own = read();
@@ -116,7 +116,7 @@ TEST_F(SharedLocking, WithManyReadLocksEndsInTimeAlthoughTheServerIsFrozen) {
 
 TEST_F(SharedLocking, ReadLockBelongsToNoThread) {
   redis_lock::ReadLock one{client, name}, two{client, name};
-  std::async(std::launch::async, [&] { one.lock(); }).get();
+  in_background([&] { one.lock(); }).get();
   std::promise<std::unique_lock<redis_lock::ReadLock>> granted;
   redis_lock::async_lock(two, [&](const Error*, std::unique_lock<redis_lock::ReadLock> guard) {
     granted.set_value(std::move(guard));
@@ -170,7 +170,7 @@ TEST_F(SharedOrder, AWaitingWriterLearnsTheFirstEnd) {
 TEST_F(SharedOrder, AStaleDrainedSignalAdmitsNoWriter) {
   redis.integer("LPUSH", shared.drained, 1);
   lock.lock_shared();
-  auto writes = std::async(std::launch::async, [&] { const std::lock_guard guard{other}; });
+  auto writes = in_background([&] { const std::lock_guard guard{other}; });
   ASSERT_TRUE(eventually([&] { return !redis.exists(shared.drained); }));
   ASSERT_TRUE(are_waiting(1));
   EXPECT_EQ(writes.wait_for(0s), std::future_status::timeout);
@@ -185,7 +185,7 @@ using SharedLease = SharedLocking;
 TEST_F(SharedLease, AWaitingWriterKeepsItsGateClosed) {
   lock.lock_shared();
   SharedLock entering{client, name, leased_for(renewable_lease)};
-  auto writes = std::async(std::launch::async, [&] { const std::lock_guard guard{entering}; });
+  auto writes = in_background([&] { const std::lock_guard guard{entering}; });
   ASSERT_TRUE(eventually([&] { return redis.exists(shared.gate); }));
   const auto gate = redis.string("GET", shared.gate);
   const Stopwatch watch;
@@ -236,7 +236,7 @@ TEST_F(SharedLease, EndsWithTheLockAlthoughACallbackReleases) {
 TEST_F(SharedLocking, AWaitingWriterHasNeitherTokenNorGuard) {
   SharedLock writer{client, name, with(&Options::fencing, true)};
   lock.lock_shared();
-  auto waits = std::async(std::launch::async, [&] { return writer.try_lock_for(soon); });
+  auto waits = in_background([&] { return writer.try_lock_for(soon); });
   ASSERT_TRUE(eventually([&] { return redis.exists(shared.gate); }));
   EXPECT_FALSE(redis.exists(shared.fence)) << "it counts who writes, not who waits or reads";
   EXPECT_EQ(error_of([&] { writer.guarded_set(name, "too early"); }), errc::not_owned);

@@ -26,7 +26,7 @@ void expect_busy_for_a_thread_with_the_same_id(Mutex& lock) {
       has_the_id = std::this_thread::get_id() == holder;
       if (!has_the_id) return;
       EXPECT_FALSE(lock.try_lock());
-      auto unlocking = std::async(std::launch::async, [&] {
+      auto unlocking = in_background([&] {
         std::this_thread::sleep_for(50ms);  // so that lock() waits, or throws
         lock.unlock();
       });

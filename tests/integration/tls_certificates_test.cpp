@@ -58,7 +58,7 @@ TEST_F(TlsServer, ExpiredForAWhileCostsNoLock) {
   show_to_new_connections(expired);
   EXPECT_TRUE(eventually([&] { return refused > 0; }));
   Lock other{client, "other"};
-  auto acquired = std::async(std::launch::async, [&] { return other.try_lock(); });
+  auto acquired = in_background([&] { return other.try_lock(); });
   EXPECT_EQ(acquired.wait_for(300ms), std::future_status::timeout);
   show_to_new_connections(own);
   EXPECT_TRUE(acquired.get());
@@ -247,7 +247,7 @@ TEST_F(TlsFiles, AreReadAgainWhileTheyAreReplaced) {
     replace_by(own.key_file);  // it belongs to another certificate
     Redis{asked->without_tls()}.integer("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
     Lock lock{client, "x"};
-    auto acquired = std::async(std::launch::async, [&] { return lock.try_lock(); });
+    auto acquired = in_background([&] { return lock.try_lock(); });
     EXPECT_EQ(acquired.wait_for(300ms), std::future_status::timeout);
     replace_by(good.key_file);
     EXPECT_TRUE(acquired.get());

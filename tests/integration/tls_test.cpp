@@ -59,7 +59,7 @@ TEST_F(OverTls, ForkWaitsWhileAThreadLoadsCertificates) {
   slow.connect_timeout = patience;
   slow.tls->ca_file += ".pipe";
   ASSERT_EQ(::mkfifo(slow.tls->ca_file.c_str(), 0600), 0);
-  auto loading = std::async(std::launch::async, [&] { return Lock{slow, "x"}.locked(); });
+  auto loading = in_background([&] { return Lock{slow, "x"}.locked(); });
   std::ofstream pipe{slow.tls->ca_file};  // blocks until OpenSSL has opened the other end
   std::filesystem::remove(slow.tls->ca_file);
   std::atomic<bool> is_written{false};
@@ -81,8 +81,7 @@ TEST_F(TlsFleet, HandsLocksOverAsynchronously) {
     for (int i = 0; i < 5; ++i) {
       ASSERT_TRUE(acquire_by_callback(holder, 10s));
       EXPECT_FALSE(acquire_by_callback(waiter, 1ms));
-      auto waiting =
-          std::async(std::launch::async, [&] { return acquire_by_callback(waiter, soon); });
+      auto waiting = in_background([&] { return acquire_by_callback(waiter, soon); });
       EXPECT_EQ(waiting.wait_for(20ms), std::future_status::timeout);
       holder.unlock();
       EXPECT_TRUE(waiting.get());
@@ -111,7 +110,7 @@ TEST_F(TlsFleet, HoldsAQuorumLockWithAFrozenServer) {
     }
   }
   lock.lock();
-  auto waiting = std::async(std::launch::async, [&] { return waiter.try_lock_for(soon); });
+  auto waiting = in_background([&] { return waiter.try_lock_for(soon); });
   ASSERT_TRUE(eventually([&] { return redis.info("blocked_clients") == 1; }));
   lock.unlock();
   EXPECT_TRUE(waiting.get());
@@ -200,7 +199,7 @@ TEST_F(TlsLock, IsHandedOverToAWaiter) {
   // A short wait that met a stall has lost its connection, so the long wait has its own Client.
   const Client of_the_long_wait{endpoint()};
   Lock long_waiter{of_the_long_wait, "x"};
-  auto waiting = std::async(std::launch::async, [&] { return long_waiter.try_lock_for(60s); });
+  auto waiting = in_background([&] { return long_waiter.try_lock_for(60s); });
   EXPECT_EQ(waiting.wait_for(endpoint().command_timeout + 300ms), std::future_status::timeout);
   holder.unlock();
   EXPECT_TRUE(waiting.get());
@@ -284,7 +283,7 @@ TEST_F(TlsLock, StopsWaitingWhenAskedTo) {
   redis.command("SET", "lock:x", "somebody");
   Lock lock{client, "x"};
   std::stop_source source;
-  auto waiting = std::async(std::launch::async, [&] { return lock.lock(source.get_token()); });
+  auto waiting = in_background([&] { return lock.lock(source.get_token()); });
   EXPECT_TRUE(eventually([&] { return redis.info("blocked_clients") == 1; }));
   source.request_stop();
   EXPECT_FALSE(waiting.get());

@@ -58,7 +58,7 @@ TEST_F(TwoCopies, AgreeOnTheThreadThatHoldsALock) {
       lock.unlock();
       return lock.locked() ? 4 : 0;
     };
-    return std::async(std::launch::async, use_both).get();
+    return in_background(use_both).get();
   };
   EXPECT_EQ(with_second_copy(test), 0);
 }
