@@ -15,16 +15,26 @@ const Operation& call_of(const OneLock& one, const Operation& job) {
   throw std::runtime_error("the history contradicts itself: a job without a call: " + to_line(job));
 }
 
+/// Returns whether faults may have made the lease of `call` expire before `time`. If the call has
+/// succeeded, it still held the lock when it stored its marker.
+bool may_have_expired(const OneLock& one, const Operation& call, Time time) {
+  // A lease is renewed after a third of its time, so faults that last for the other two thirds can
+  // cost the lock. A half leaves time for reconnecting.
+  const Span before{call.span.begin, std::min(call.span.end, time)};
+  return !call.succeeded() &&
+         one.times.failures_of(call.process).shared_with(before) >= one.lock.lease / 2;
+}
+
 /// Returns whether the library was unable to prevent the run `second` after the run `first`.
 bool may_run_again(const OneLock& one, const Operation& first, const Operation& second) {
   const auto& call = call_of(one, first);
   const bool has_crashed = !call.returned && one.timeline.end_of(call.process) <= second.span.begin;
-  const bool has_lost_data = one.times.frees.meets(
-      {std::min(call.span.begin, call_of(one, second).span.begin), second.span.begin});
-  // A lease is renewed after a third of its time, so faults that last for the other two thirds can
-  // cost the lock. A half leaves time for reconnecting.
-  const bool may_have_expired = one.times.failures.shared_with(call.span) >= one.lock.lease / 2;
-  return has_crashed || has_lost_data || may_have_expired;
+  const auto& second_call = call_of(one, second);
+  const bool has_lost_data =
+      one.times.frees.meets({std::min(call.span.begin, second_call.span.begin), second.span.begin});
+  // The second runner may have had the lock first, and been paused before its job began.
+  return has_crashed || has_lost_data || may_have_expired(one, call, second.span.begin) ||
+         may_have_expired(one, second_call, second.span.begin);
 }
 
 }  // namespace

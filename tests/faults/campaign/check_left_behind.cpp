@@ -114,19 +114,21 @@ class LeftBehind : OneLock {
     const auto& span = last->span;
     const bool is_released = last->outcome == "ok" || last->outcome == "busy";
     const bool is_forgotten = times.forgets.meets({span.begin, span.end + bounds.settle()});
-    if (!is_released || is_forgotten || (last->is_deferred() && is_given_up(span)))
+    if (!is_released || is_forgotten || (last->is_deferred() && is_given_up(*last)))
       return span.end + lease;
     return span.end;
   }
 
   /// Returns whether a fault may have outlasted the retries of a deferred release, which end after
   /// retry_for.
-  [[nodiscard]] bool is_given_up(const Span& release) const {
+  [[nodiscard]] bool is_given_up(const Operation& release) const {
     bool is_long = false;
-    times.failures.visit_those_that_meet(
-        {release.begin, release.end + bounds.command_timeout}, [&](const Span& fault) {
-          is_long = is_long || fault.length() + 2 * bounds.command_timeout >= bounds.retry_for;
-        });
+    times.failures_of(release.process)
+        .visit_those_that_meet({release.span.begin, release.span.end + bounds.command_timeout},
+                               [&](const Span& fault) {
+                                 is_long = is_long || fault.length() + 2 * bounds.command_timeout >=
+                                                          bounds.retry_for;
+                               });
     return is_long;
   }
 

@@ -112,14 +112,19 @@ void check_ends(const Timeline& timeline, Report& report) {
 FaultTimes::FaultTimes(const Timeline& timeline, const std::string& family, const Bounds& bounds)
     : forgets(timeline.spans_with(FaultKind::forgets, family)),
       frees(timeline.spans_with(FaultKind::frees, family)),
-      refusals(timeline.spans_with(FaultKind::refuses, family)) {
+      refusals(timeline.spans_with(FaultKind::refuses, family)),
+      timeline_(timeline),
+      family_(family) {
   const auto concerns = [&](const Fault& fault) { return fault.concerns(family); };
-  const auto is_failure = [&](const Fault& fault) {
-    return concerns(fault) && !fault.kind->has(FaultKind::transparent);
-  };
   faults = timeline.spans_where(concerns);
   disturbances = timeline.spans_where(concerns, bounds.settle());
-  failures = timeline.spans_where(is_failure);
+}
+
+const Spans& FaultTimes::failures_of(int process) const {
+  const auto hinders = [&](const Fault& fault) { return fault.hinders(process, family_); };
+  const auto [entry, is_new] = failures_.try_emplace(process);
+  if (is_new) entry->second = timeline_.spans_where(hinders);
+  return entry->second;
 }
 
 std::string in_seconds(nanoseconds time) {

@@ -98,15 +98,23 @@ struct Report {
 [[nodiscard]] std::string in_seconds(nanoseconds time);
 
 /// The times of the faults that concern one family of locks.
-struct FaultTimes {
+class FaultTimes {
+ public:
   FaultTimes(const Timeline& timeline, const std::string& family, const Bounds& bounds);
+
+  /// Returns the times of the faults that can make the calls of the worker `process` fail.
+  [[nodiscard]] const Spans& failures_of(int process) const;
 
   Spans faults;        ///< All faults.
   Spans disturbances;  ///< All faults, each prolonged by Bounds::settle().
-  Spans failures;      ///< The faults that are not transparent.
   Spans forgets;       ///< The faults during which writes may be lost.
   Spans frees;         ///< The faults that may free a lock early.
   Spans refusals;      ///< The faults in which a server rejects writes.
+
+ private:
+  const Timeline& timeline_;
+  const std::string family_;
+  mutable std::map<int, Spans> failures_;  // the cached results of failures_of()
 };
 
 /// The base of the rules that judge each lock separately.

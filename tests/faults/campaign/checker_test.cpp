@@ -113,6 +113,14 @@ INSTANTIATE_TEST_SUITE_P(
         {"SecondRunIsExcusedByAPauseBeyondTheLease",
          "1 runs 0-10500 outcome=lease_lost; 2 runs 10100-10200; "
          "holder-stop 50-3000 => second run; holder-stop 50-10400 => nothing"},
+        {"SecondRunIsNotExcusedByAPauseOfAnotherWorker",
+         "1 runs 0-6000 outcome=timed_out; 2 runs 6200-6300; holder-stop 0-11000 process=2|3 => "
+         "second run"},
+        {"SecondRunIsNotExcusedIfTheMarkerWasStored",
+         "1 runs 0-7000; memory-full 100-6900; 2 runs 7100-7200 => second run"},
+        {"SecondRunIsExcusedByAPauseBeforeTheJob",
+         "2 runs 0-11500 job=11010 outcome=lease_lost; 1 runs 10100-10200 => second run; "
+         "waiter-stop 10-11000 process=2 => nothing"},
         {"SecondRunIsExcusedByALossOfData",
          "1 runs 1000-1100; 2 runs 1400-1500; flush-all 0-10 => second run; "
          "flush-all|server-empty|promotion 1200-1210 => nothing"},
@@ -137,6 +145,10 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindIsNotExcusedByAFaultOfAnotherWorker",
          "1 holds 0-100 lease=300000; 1 seen 1-3000; holder-stop 50-1000 process=2 => left behind; "
          "holder-stop 50-1000 process=1 => nothing"},
+        {"LeftBehindMayBeADeferredReleaseOnlyIfItsOwnWorkerWasPaused",
+         "1 acquires 0-1 lease=300000; 1 unlocks 100-101 what=deferred_unlock; 1 seen 1-60000; "
+         "holder-stop 50-10050 process=2 => left behind; holder-stop 50-10050 process=1 => "
+         "nothing"},
         {"LeftBehindIsNotALaterKeyOfAQuorumsHolder",
          "1 calls 0-10 what=lock id=a0000; 1 seen 100-9000 id=a0001 => left behind; "
          "quorum => nothing; 1 seen 100-9000 id=b0000 => left behind"},

@@ -140,6 +140,7 @@ class Story {
     call.at = at(to);
     call.outcome = "ok";
     call.token = step.number("token", 0);
+    call.id = step.text("id", "");
     call.duration = milliseconds{std::stoll(step.text("lease", "1000"))};
     call.expires_at = call.at + call.duration;
     records_.push_back(call);
@@ -163,7 +164,8 @@ class Story {
     records_.push_back(call);
   }
 
-  /// Records a call_once() with a lease of 10 s, whose job begins immediately.
+  /// Records a call_once() with a lease of 10 s. Its job begins immediately, or at the time in the
+  /// option `job`.
   void run_job(int process, const Step& step) {
     auto call = record(Event::invoke, step.from, process, step);
     call.number = ++number_;
@@ -172,6 +174,7 @@ class Story {
     job.number = ++number_;
     job.what = "job";
     job.hold = call.number;
+    job.at = at(milliseconds{std::stoll(step.text("job", std::to_string(step.from.count())))});
     for (auto operation : {call, job}) {
       records_.push_back(operation);
       if (!step.returns) continue;
