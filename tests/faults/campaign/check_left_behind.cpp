@@ -32,11 +32,17 @@ class LeftBehind : OneLock {
     const auto until = std::min(sighting.span.end, timeline.end_of(sighting.process));
     auto wanted_until = sighting.span.begin;
     const Operation* latest = nullptr;
-    for (const auto* const acquisition : acquisitions_[sighting.process]) {
-      const bool owns = may_own(*acquisition, sighting);
-      const auto end = owns ? end_of(*acquisition)
-                            : std::max(replaced_at(*acquisition, sighting),
-                                       forgotten_until(*acquisition, sighting));
+    const auto& acquisitions = acquisitions_[sighting.process];
+    const auto has_returned_id = [&](const Operation* one) {
+      return is_same_id(one->id, sighting.id);
+    };
+    const bool is_known = std::any_of(acquisitions.begin(), acquisitions.end(), has_returned_id);
+    for (const auto* const acquisition : acquisitions) {
+      if ((acquisition->permits == any_number) != (sighting.permits == any_number)) continue;
+      if (is_known && !has_returned_id(acquisition)) continue;
+      auto end = may_own(*acquisition, sighting) ? end_of(*acquisition)
+                                                 : replaced_at(*acquisition, sighting);
+      if (!is_known) end = std::max(end, forgotten_until(*acquisition, sighting));
       if (end == Time::min()) continue;
       if (latest && end <= wanted_until) continue;
       wanted_until = std::max(wanted_until, end);
@@ -65,8 +71,6 @@ class LeftBehind : OneLock {
 
   /// Returns whether the sighted id may belong to `acquisition`.
   [[nodiscard]] bool may_own(const Operation& acquisition, const Sighting& sighting) const {
-    const bool reads = acquisition.permits == any_number;
-    if (reads != (sighting.permits == any_number)) return false;
     if (acquisition.succeeded() && !acquisition.id.empty())
       return is_same_id(acquisition.id, sighting.id);
     return acquisition.span.begin <= sighting.span.begin;
@@ -78,7 +82,7 @@ class LeftBehind : OneLock {
   /// none can.
   [[nodiscard]] Time replaced_at(const Operation& acquisition, const Sighting& sighting) const {
     auto last = Time::min();
-    const bool are_writers = acquisition.permits != any_number && sighting.permits != any_number;
+    const bool are_writers = sighting.permits != any_number;
     const Span rest{sighting.span.begin, acquisition.span.end};
     if (!has_readers_ || !are_writers || rest.begin < acquisition.span.begin ||
         rest.end < rest.begin)
@@ -91,8 +95,9 @@ class LeftBehind : OneLock {
   }
 
   /// An acquisition that loses a reply releases its id, and continues under a fresh one. During a
-  /// promotion, that release may go to the old master. Returns until when the sighted id may stay
-  /// for this reason, or Time::min() if it cannot be such an id of `acquisition`.
+  /// promotion, the old master may confirm that release, and the new master then keeps the id.
+  /// Returns until when the sighted id may stay for this reason. Returns Time::min() if no
+  /// promotion met `acquisition`, or if the id was sighted before `acquisition` began.
   [[nodiscard]] Time forgotten_until(const Operation& acquisition, const Sighting& sighting) const {
     const bool may_be_forgotten =
         acquisition.span.begin <= sighting.span.begin && times.forgets.meets(acquisition.span);

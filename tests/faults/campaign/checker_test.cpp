@@ -158,6 +158,16 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindMayBeAnAbandonedIdWhoseReleaseAPromotionLost",
          "2 holds 0-2 lease=300000; 1 calls 100-2000 what=try_lock id=other; 1 seen 1500-20000; "
          "promotion 5-50 => left behind; promotion 90-2100 => nothing"},
+        {"LeftBehindIsNotExcusedByAPromotionDuringAnEarlierAcquisition",
+         "promotion 90-2100; 1 acquires 100-2000 lease=300000 id=other; 1 unlocks 2200-2210; "
+         "1 holds 9000-9100 id=id; 1 seen 9050-60000 => left behind"},
+        {"LeftBehindIsNotExcusedByTheErrorOfAnEarlierAcquisition",
+         "1 calls 100-500 what=try_lock outcome=timed_out; 1 holds 1000-1100 lease=300000 id=id; "
+         "1 seen 1050-60000 => left behind"},
+        {"LeftBehindMayBeTheAbandonedIdOfAReader",
+         "promotion 90-1000; 1 shares 100-1100 lease=10000; 1 seen 200-10100 permits=any => "
+         "nothing; "
+         "1 seen 200-10100 id=writer => left behind"},
         {"LeftBehindMayStayForALongerLeaseOfItsHolder",
          "1 acquires 0-1; 1 unlocks 100-101 outcome=timed_out; 1 seen 1-5000 => left behind; "
          "1 extends 10-20 lease=5000 => nothing"},
