@@ -25,11 +25,9 @@ class LeftBehind : OneLock {
 
  private:
   /// Reports the sighted id if it outlives every acquisition to which it may belong. An id belongs
-  /// to one acquisition, but the library does not always return it. The id of a process that has
-  /// ended may stay until its lease expires.
+  /// to one acquisition, but the library does not always return it.
   void judge(const Sighting& sighting) {
     ++report.figures["ids seen"];
-    const auto until = std::min(sighting.span.end, timeline.end_of(sighting.process));
     auto wanted_until = sighting.span.begin;
     const Operation* latest = nullptr;
     const auto& acquisitions = acquisitions_[sighting.process];
@@ -48,10 +46,12 @@ class LeftBehind : OneLock {
       wanted_until = std::max(wanted_until, end);
       latest = acquisition;
     }
-    const Span unwanted{wanted_until, until};
+    Span unwanted{wanted_until, sighting.span.end};
     if (unwanted.length() <= bounds.release) return;
     const auto outages = timeline.spans_where(
         [&](const Fault& fault) { return fault.hinders(sighting.process, name); }, bounds.settle());
+    if (!latest || !must_release_before_exit(*latest, outages))
+      unwanted.end = std::min(unwanted.end, timeline.end_of(sighting.process));
     for (const auto& quiet : outages.gaps(unwanted)) {
       if (quiet.length() <= bounds.release) continue;
       report.findings.push_back(
@@ -60,6 +60,16 @@ class LeftBehind : OneLock {
                " after " + (latest ? describe(timeline, *latest) : std::string{"no operation"})});
       return;
     }
+  }
+
+  /// Returns whether the worker of `acquisition` has destroyed its Clients and exited, without any
+  /// of the `outages` since `acquisition` began. The id of any other worker that has ended may stay
+  /// until its lease expires. A quorum is exempt, because its release awaits only a majority.
+  [[nodiscard]] bool must_release_before_exit(const Operation& acquisition,
+                                              const Spans& outages) const {
+    const auto end = timeline.ended.find(acquisition.process);
+    return !bounds.is_quorum && end != timeline.ended.end() && end->second.outcome == "finished" &&
+           !outages.meets({acquisition.span.begin, end->second.at});
   }
 
   /// Returns whether two ids belong to one acquisition. The ids that a QuorumLock sets on its nodes

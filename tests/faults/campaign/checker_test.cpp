@@ -168,6 +168,12 @@ INSTANTIATE_TEST_SUITE_P(
          "promotion 90-1000; 1 shares 100-1100 lease=10000; 1 seen 200-10100 permits=any => "
          "nothing; "
          "1 seen 200-10100 id=writer => left behind"},
+        {"LeftBehindIsFoundAfterAnOrderlyExit",
+         "1 holds 0-100 lease=300000; 1 seen 1-60000; 1 ends 200 outcome=finished => left behind; "
+         "server-stop 90-150 => nothing; 2 holds 20000-20100 of=b; 2 seen 20001-60000 of=b; "
+         "2 ends 20200 outcome=finished => left behind; quorum => nothing"},
+        {"LeftBehindMayBeTheIdOfAKilledWorker",
+         "1 holds 0-100 lease=300000; 1 seen 1-60000; 1 ends 200 => nothing"},
         {"LeftBehindMayStayForALongerLeaseOfItsHolder",
          "1 acquires 0-1; 1 unlocks 100-101 outcome=timed_out; 1 seen 1-5000 => left behind; "
          "1 extends 10-20 lease=5000 => nothing"},
