@@ -27,6 +27,18 @@ std::string_view name_of(Violation violation) {
 
 namespace {
 
+/// Returns whether the old or the new lease may have expired during the call `extend`.
+bool may_have_expired_during(const Operation& extend, const OneLock& one) {
+  // The library gives up a lease a little early, to allow for clock drift and to warn the holder.
+  auto early = one.bounds.loss_told_early;
+  if (extend.duration > milliseconds::zero()) early = std::min(early, extend.duration * 2 / 5);
+  return std::any_of(one.lock.holds.begin(), one.lock.holds.end(), [&](const Hold* hold) {
+    return hold->acquisition->process == extend.process &&
+           hold->acquisition->number == extend.hold &&
+           hold->claimed_until <= extend.span.end + early;
+  });
+}
+
 /// Returns whether a fault or a busy machine explains the error of `operation`. `failovers` are the
 /// times in which any master was being replaced.
 bool is_explained(const Operation& operation, const OneLock& one, const Spans& failovers) {
@@ -36,11 +48,10 @@ bool is_explained(const Operation& operation, const OneLock& one, const Spans& f
   if (error == "no-master")
     return times.disturbances.meets(operation.span) || failovers.meets(operation.span);
   if (error == "refused") {
-    // If a short lease expires during the extend() of a QuorumLock, the error can repeat an earlier
+    // If the lease expires during the extend() of a QuorumLock, the error can repeat an earlier
     // refusal of a node: see "When nodes fail" in docs/quorum.md.
     const bool may_repeat = one.bounds.is_quorum && operation.what == "extend" &&
-                            operation.duration > milliseconds::zero() &&
-                            operation.span.length() >= operation.duration / 2;
+                            may_have_expired_during(operation, one);
     return times.refusals.meets(
         {may_repeat ? Time::min() : operation.span.begin, operation.span.end});
   }

@@ -201,8 +201,17 @@ INSTANTIATE_TEST_SUITE_P(
          "1 unlocks 0-10 outcome=refused; server-stop 5-20 => unexpected error; "
          "disk-full|memory-full|replicas-missing 5-20 => nothing"},
         {"ErrorOfAQuorumMayRepeatARefusalIfTheNewLeaseExpires",
-         "disk-full 0-10; 1 extends 5000-5025 lease=20 outcome=refused => unexpected error; "
-         "quorum => nothing; 2 extends 5000-5025 lease=500 outcome=refused => unexpected error"},
+         "disk-full 0-10; 1 acquires 4900-4910; 1 extends 5000-5025 lease=20 outcome=refused => "
+         "unexpected error; "
+         "quorum => nothing"},
+        {"ErrorOfAQuorumMayRepeatARefusalIfTheOldLeaseExpires",
+         "quorum; disk-full 0-10; 1 acquires 4000-4010; 1 extends 4970-5010 lease=0|800 "
+         "outcome=refused => nothing"},
+        {"ErrorOfAQuorumRepeatsNoRefusalWhileTheLeaseIsGood",
+         "quorum; disk-full 0-10; 1 acquires 4900-4910; 1 extends 5000-5600 lease=1000 "
+         "outcome=refused => unexpected error; "
+         "2 acquires 9900-9910; 2 extends 10000-10005 lease=20 outcome=refused => unexpected "
+         "error, unexpected error"},
         {"SharedOverlapOfReadersIsNone",
          "1..9 shares 0-500 => nothing, acquisitions of read locks=9"},
         {"SharedOverlapIsNotExcusedIfAReaderCameAfterTheLoss",
