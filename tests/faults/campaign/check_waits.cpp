@@ -120,14 +120,14 @@ class Waits : OneLock {
       if (!operation->waits()) continue;
       if (is_hit_before_first_probe(*operation)) ++report.figures["waits hit before a probe"];
       if (operation->span.length() <= bounds.patience) continue;
-      const auto free = longest_free_span(operation->span);
-      if (free.length() <= bounds.patience) continue;
-      const auto blocked = blockages_of(*operation).shared_with(free);
-      if (free.length() - blocked <= bounds.patience) continue;
-      report.findings.push_back({Violation::stuck_waiter, free.end,
-                                 describe(timeline, *operation) +
-                                     ": the lock was free in Redis for " +
-                                     in_seconds(free.length())});
+      const auto blockages = blockages_of(*operation);
+      for (const auto& free : free_spans(operation->span)) {
+        if (free.length() - blockages.shared_with(free) <= bounds.patience) continue;
+        report.findings.push_back({Violation::stuck_waiter, free.end,
+                                   describe(timeline, *operation) +
+                                       ": the lock was free in Redis for " +
+                                       in_seconds(free.length())});
+      }
     }
   }
 
@@ -153,23 +153,21 @@ class Waits : OneLock {
     return is_hit;
   }
 
-  /// Returns the longest part of `span` in which an unbroken series of surveys found the lock free.
-  [[nodiscard]] Span longest_free_span(const Span& span) const {
+  /// Returns the parts of `span` in which an unbroken series of surveys found the lock free.
+  [[nodiscard]] std::vector<Span> free_spans(const Span& span) const {
     const auto is_before = [](const Record& survey, Time time) { return survey.at < time; };
     const auto& surveys = timeline.surveys;
-    Span longest{};
-    std::optional<Span> current;
+    std::vector<Span> spans;
+    bool was_free = false;
     for (auto survey = std::lower_bound(surveys.begin(), surveys.end(), span.begin, is_before);
          survey != surveys.end() && survey->at <= span.end; ++survey) {
-      if (is_listed(name, survey->name)) {
-        current.reset();
-        continue;
-      }
-      const bool continues = current && survey->at - current->end <= bounds.survey_gap;
-      current = Span{continues ? current->begin : survey->at, survey->at};
-      if (current->length() > longest.length()) longest = *current;
+      const bool continues = was_free && survey->at - spans.back().end <= bounds.survey_gap;
+      was_free = !is_listed(name, survey->name);
+      if (!was_free) continue;
+      if (!continues) spans.push_back({survey->at, survey->at});
+      spans.back().end = survey->at;
     }
-    return longest;
+    return spans;
   }
 
   void check_hangs() const {

@@ -134,6 +134,11 @@ INSTANTIATE_TEST_SUITE_P(
          "1 holds 0-100 lease=300000; server-stop 90-200; "
          "2 calls 50-30000 what=try_lock_for outcome=busy; surveys 1000-11000; "
          "surveys 12000-12000 taken=b,a; surveys 13000-20000; surveys 24000-29000 => nothing"},
+        {"StuckWaiterIsNotHiddenByALongerSpanThatAFaultExcuses",
+         "1 holds 0-100 lease=300000; script-flush 90-91; 2 calls 50-40000 what=try_lock_for "
+         "outcome=busy; "
+         "surveys 5000-18000; surveys 19000-19000 taken=a; surveys 20000-39000; server-stop "
+         "24000-34000 => stuck waiter"},
         {"StuckWaiterIsNotExcusedByAMinorityOfAQuorum",
          "1 holds 0-100 lease=300000; node-freeze 90-19000; "
          "2 calls 50-20000 what=try_lock_for outcome=busy; surveys 1000-19000 => nothing; "
