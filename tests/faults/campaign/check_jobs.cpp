@@ -1,5 +1,5 @@
-// Checks that the job of a call_once() runs only once. The workers use each name for a much shorter
-// time than the period of its marker.
+// Checks that the job of a call_once() runs only once. The marker of a job lasts much longer than
+// the workers use its name, so the expiry of a marker never explains a second run.
 
 #include "checker.hpp"
 

@@ -18,8 +18,9 @@ struct Limit {
 
 /// Returns the limit of connections to one server, for `callers` threads that share a Client.
 Limit connection_limit(std::uint64_t callers, const Bounds& bounds) {
-  // The reserved connection, an extra one for renewals, and one for discovery. The locks of a
-  // quorum also share a channel to each node, and keep an overdue connection while they replace it.
+  // A Client has the reserved connection, an extra one for renewals, and one for discovery. On a
+  // quorum, it has two more: the connection that all held locks share, and a connection that is set
+  // aside because its reply is overdue.
   const std::uint64_t background = bounds.is_quorum ? 5 : 3;
   // Each caller has the connection of its operation, and another for an ASK redirect or for the
   // release that precedes the operation. During a fault, it may also have a connection that is
@@ -39,7 +40,8 @@ Limit limit_of(const Record& usage, const Bounds& bounds) {
     return {bounds.servers * connections.peak + wakers, bounds.servers * connections.calm + wakers};
   }
   // Each Client has an I/O loop and an idle callback thread. Each caller is a thread, and may have
-  // a timer thread and two running callbacks. Discovery threads and the loader are temporary.
+  // a thread that cancels its wait, and two running callbacks. Only the peak includes the discovery
+  // threads, and the thread with which each Client loads its credentials.
   const auto lasting = 2 * clients + 4 * callers;
   const std::uint64_t discovery_threads = bounds.discovery > milliseconds::zero() ? 8 : 0;
   return {lasting + clients + discovery_threads, lasting};

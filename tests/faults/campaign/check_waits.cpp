@@ -104,7 +104,8 @@ class Waits : OneLock {
       if (!operation->waits() || operation->permits != permits) continue;
       const auto blocked = operation->span.shared_with(idle);
       if (blocked.length() <= bounds.idle) continue;
-      // A paused reader holds nothing that add_doubts() counts against other readers, or itself.
+      // Faults excuse a delay. For a writer, add_doubts() has already removed their times from
+      // `idle`. It does not do so for a read lock or a permit, which others can take as well.
       if (blocked.length() - times.disturbances.shared_with(blocked) <= bounds.idle) continue;
       report.findings.push_back({Violation::lost_wakeup, blocked.end,
                                  describe(timeline, *operation) + ": the lock was available for " +

@@ -203,7 +203,7 @@ class ClusterServers final : public ReplicatedServers<ClusterFleet> {
   /// Returns a fault that moves the slots of all tenants to one master in quick succession, as
   /// `redis-cli --cluster reshard` does, during a peak of requests.
   [[nodiscard]] Harm reshard(SeededRandom& dice) {
-    // The tenants that an earlier reshard has gathered on one master must all move again.
+    // An earlier reshard has left all tenants on one master. Choose another, so that they all move.
     const auto to = draw_master(dice, tenants_.front().owner);
     Harm harm{the_servers, short_lived_families, [] {}};
     harm.due += 200ms;  // the peak comes first

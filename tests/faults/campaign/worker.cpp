@@ -421,7 +421,8 @@ class Contender {
     const bool owned = claim(lock, hold);
     if constexpr (!std::is_same_v<Side, Reading>) {
       if (chance(3)) extend(lock, hold, std::nullopt);
-      // After a local hand-off, the next thread would not know of the changed lease.
+      // A local hand-off passes the lease to the next thread, whose records assume the usual lease.
+      // So workers with local hand-offs never change the lease.
       if (common_.role.local_handoffs == 0 && chance(common_.role.lease_changes))
         extend(lock, hold, draw_lease());
     }
