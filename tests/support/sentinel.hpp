@@ -281,8 +281,11 @@ class SentinelFleet final : public Members {
       named = master;
       if (const auto flags = sentinel->about_master("flags"); flags != "master")
         return "the sentinel says of the master: " + flags;
-      for (const auto& flags : sentinel->flags_of("SENTINELS"))
-        if (flags != "sentinel") return "the sentinel says of a sentinel: " + flags;
+      for (const auto& flags : sentinel->flags_of("SENTINELS")) {
+        // After a failover, Valkey 9.1 keeps the flag that refers to the old master.
+        if (flags != "sentinel" && flags != "sentinel,master_down")
+          return "the sentinel says of a sentinel: " + flags;
+      }
       const auto replicas = sentinel->flags_of("REPLICAS");
       for (const auto& flags : replicas)
         if (flags != "slave") return "the sentinel says of a replica: " + flags;
