@@ -75,6 +75,12 @@ function(redis_lock_test target)
   target_link_libraries(${target} PRIVATE
     ${REDIS_LOCK_TEST_LINK} redis_lock_warnings redis_lock_test_support)
 
+  # Line numbers cost an eighth of a sanitized build. Reports still have those of the compiled library,
+  # and name the functions of the tests.
+  if(is_sanitized)
+    target_compile_options(${target} PRIVATE -g0)
+  endif()
+
   if(NOT TARGET redis_lock_${arg_LABEL}_tests)
     add_custom_target(redis_lock_${arg_LABEL}_tests)
   endif()

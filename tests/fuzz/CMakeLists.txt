@@ -9,6 +9,12 @@ endif()
 set(REDIS_LOCK_FUZZ_SECONDS 10 CACHE STRING "How long each fuzz test searches")
 set(REDIS_LOCK_FUZZ_SEED 1 CACHE STRING "The seed of each search; 0 draws a new one for each run")
 
+# Optimised targets try about six times as many inputs, but take a minute longer to compile.
+set(optimisation -O0)
+if(REDIS_LOCK_FUZZ_SECONDS GREATER_EQUAL 60)
+  set(optimisation -O1)
+endif()
+
 # redis_lock_fuzz_test(<target> DICTIONARY <file> LONGEST <bytes>)
 function(redis_lock_fuzz_test target)
   cmake_parse_arguments(PARSE_ARGV 1 arg "" "DICTIONARY;LONGEST" "")
@@ -21,7 +27,7 @@ function(redis_lock_fuzz_test target)
   add_executable(${program} ${target}_fuzz.cpp)
   set_target_properties(${program} PROPERTIES
     CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
-  target_compile_options(${program} PRIVATE -O1 -fsanitize=fuzzer,address,undefined
+  target_compile_options(${program} PRIVATE ${optimisation} -fsanitize=fuzzer,address,undefined
     -fno-sanitize-recover=all)
   target_link_options(${program} PRIVATE -fsanitize=fuzzer,address,undefined)
   target_link_libraries(${program} PRIVATE

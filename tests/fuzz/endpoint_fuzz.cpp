@@ -9,9 +9,9 @@
 #include <string_view>
 #include <vector>
 
-#include <redis_lock/client.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/text.hpp>
+#include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/endpoint.hpp>
 
 #include "check.hpp"
@@ -113,7 +113,7 @@ void check_parsed(const Endpoint& endpoint) {
   check(again.endpoint && equal(endpoint, *again.endpoint),
         "written and read again, it is the same");
   try {
-    const redis_lock::Client client{endpoint};
+    (void)redis_lock::detail::validated(endpoint);  // as the constructor of Client does
     const auto key = redis_lock::detail::in_namespace(endpoint, "lock:{name}");
     check(redis_lock::detail::hash_tag(key) == "name", "a namespace changes no hash tag");
     check(endpoint.key_namespace.empty() || key.compare(0, 5, "lock:") != 0,
