@@ -144,7 +144,10 @@ run_stage() {
     quick) run=(ctest --preset gcc -L '^quick$' "${options[@]}") ;;
     valgrind) run=(tests/valgrind.sh) ;;
     valkey | slow) run=(tests/matrix.sh "$stage") ;;
-    pairwise) run=(tests/faults/pairwise/run.py build/gcc/tests/faults/pairwise/trial short --minutes 15) ;;
+    pairwise)
+      run=(tests/faults/pairwise/run.py build/gcc/tests/faults/pairwise/trial short --minutes 15)
+      if ((${#stages[@]} > 1)); then run+=(--share 3); fi  # most pairs occur in many trials
+      ;;
     windows) run=(tests/windows/run.sh "${options[@]}") ;;
     *) run=("${fixed_addresses[@]}" ctest --preset "$stage" "${options[@]}") ;;
   esac

@@ -76,9 +76,13 @@ find_path(ASIO_INCLUDE_DIR asio.hpp)
 find_path(BOOST_ASIO_INCLUDE_DIR boost/asio.hpp)
 mark_as_advanced(ASIO_INCLUDE_DIR BOOST_ASIO_INCLUDE_DIR)
 if(ASIO_INCLUDE_DIR AND BOOST_ASIO_INCLUDE_DIR)
-  set(sources asio_test.cpp)
-  if(NOT is_sanitized OR REDIS_LOCK_EVERY_COMPILER)  # both kinds of Asio share the library's code
-    list(APPEND sources boost_asio_test.cpp)
+  # Both kinds of Asio share the library's code. So the sanitizers test one kind, and g++ the other.
+  if(REDIS_LOCK_EVERY_COMPILER OR CMAKE_CXX_FLAGS MATCHES "coverage")
+    set(sources asio_test.cpp boost_asio_test.cpp)
+  elseif(is_sanitized)
+    set(sources asio_test.cpp)
+  else()
+    set(sources boost_asio_test.cpp)
   endif()
   redis_lock_test(redis_lock_asio_test
     FRAMEWORK gtest LABEL integration SOURCES ${sources} CXX_STANDARD 20 TIMEOUT 120)

@@ -1,4 +1,4 @@
-// Locks on the event loop of standalone Asio, and in coroutines with and without it. boost_asio_test.cpp is linked to this.
+// Locks on the event loop of standalone Asio, and in coroutines with and without it.
 
 #include <memory_resource>
 

@@ -1,4 +1,4 @@
-// Locks on the event loop of Boost.Asio, in one program with asio_test.cpp.
+// Locks on the event loop of Boost.Asio. tests/platforms.sh links this file with asio_test.cpp.
 
 #include <utility>  // awaitable.hpp of Boost 1.74 forgets it
 

@@ -12,8 +12,9 @@ execute_process(COMMAND ${check} --names
   OUTPUT_VARIABLE names OUTPUT_STRIP_TRAILING_WHITESPACE COMMAND_ERROR_IS_FATAL ANY)
 string(REPLACE "\n" ";" names "${names}")
 
-# Of those that take longest, the ones that find the most always run; the others by ctest -C Long.
-set(long_ones late-2 late-safe late-safe-2 shared-claims semaphore-claims
+# The slowest searches run only by ctest -C Long. Their results change only when a model does.
+set(long_ones claims late late-2 late-safe late-safe-2 shared-claims semaphore-claims
+  shared-doubt-late shared-late-safe-2 semaphore-doubt-late semaphore-late-safe-2
   shared-expiry shared-crash-4 shared-frozen shared-frozen-writers shared-frozen-crash shared-late
   shared-late-writers shared-late-2 shared-late-safe shared-late-safe-writers
   semaphore-expiry semaphore-frozen semaphore-frozen-4 semaphore-late semaphore-late-safe semaphore-late-served)

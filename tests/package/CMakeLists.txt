@@ -33,15 +33,14 @@ set_tests_properties(package.find_package PROPERTIES LABELS package TIMEOUT 1500
 # FetchContent adds the same folder, in its own way.
 configured(fetch_content ${CMAKE_CURRENT_SOURCE_DIR}/fetch_content)
 
-# redis_lock::compiled: in targets of every kind, and not in one program with redis_lock::compiled_tls. Optimised together
-# with its users, by ctest -C Long.
+# redis_lock::compiled: in targets of every kind, and not in one program with redis_lock::compiled_tls. The first two tests
+# compile the whole library again, so they run only by ctest -C Long. The second optimises it together with its users.
 foreach(name IN ITEMS compiled compiled_with_lto)
   set(options "")
   if(name STREQUAL "compiled_with_lto")
     set(options -DCMAKE_INTERPROCEDURAL_OPTIMIZATION=ON)
-    set(when CONFIGURATIONS Long)
   endif()
-  add_test(NAME package.${name} ${when}
+  add_test(NAME package.${name} CONFIGURATIONS Long
     COMMAND ${CMAKE_CTEST_COMMAND}
       --build-and-test ${CMAKE_CURRENT_SOURCE_DIR}/compiled ${CMAKE_CURRENT_BINARY_DIR}/${name}
       --build-generator ${CMAKE_GENERATOR}
@@ -115,14 +114,16 @@ endforeach()
 # Processors without an atomic of 8 bytes.
 script(libatomic ${redis_lock_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR}/libatomic ${as_here})
 
-# Programs that use hiredis themselves. hiredis 1 is tested if it is there; where all tests are asked for, it is fetched.
+# Programs that use hiredis themselves. Each hiredis costs a build of the library, so the test runs only by ctest -C Long.
+# hiredis 1 is tested if it is there; where all tests are asked for, it is fetched.
 if(REDIS_LOCK_ALL_TESTS)
-  add_test(NAME package.fetch_hiredis_1 COMMAND ${redis_lock_SOURCE_DIR}/tests/fetch_hiredis_1.sh)
+  add_test(NAME package.fetch_hiredis_1 CONFIGURATIONS Long COMMAND ${redis_lock_SOURCE_DIR}/tests/fetch_hiredis_1.sh)
   set_tests_properties(package.fetch_hiredis_1 PROPERTIES LABELS package TIMEOUT 120 FIXTURES_SETUP hiredis_1)
 endif()
-script(hiredis ${redis_lock_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR}/hiredis
-  -G ${CMAKE_GENERATOR} -D CMAKE_CXX_COMPILER=${CMAKE_CXX_COMPILER})
-set_tests_properties(package.hiredis PROPERTIES COST 700 FIXTURES_REQUIRED hiredis_1)
+add_test(NAME package.hiredis CONFIGURATIONS Long
+  COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/hiredis_test.sh ${redis_lock_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR}/hiredis
+    -G ${CMAKE_GENERATOR} -D CMAKE_CXX_COMPILER=${CMAKE_CXX_COMPILER})
+set_tests_properties(package.hiredis PROPERTIES LABELS package TIMEOUT 1500 COST 700 FIXTURES_REQUIRED hiredis_1)
 
 # A folder that cannot be written to.
 script(read_only ${redis_lock_SOURCE_DIR})

@@ -77,7 +77,7 @@ if grep -q 'CPACK_COMPONENTS_ALL ".*command' "$build/CPackConfig.cmake"; then
 fi
 
 cmake -S "$here/find_package" -B "$work/by_cmake" -DCMAKE_CXX_COMPILER="$compiler" -DCMAKE_PREFIX_PATH="$root/usr"
-# This compiles the whole library, as package.compiled does, so it is one of the longer runs.
+# This compiles the whole library again, so it is one of the longer runs.
 if [[ ${REDIS_LOCK_LONG-} ]]; then
   cmake --build "$work/by_cmake" --target consumer_of_compiled
   expect_consumer "$work/by_cmake/consumer_of_compiled"

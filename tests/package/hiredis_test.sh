@@ -28,12 +28,10 @@ try_with() {
 rm -rf "$work"
 mkdir -p "$work"
 system=$(dirname "$("${CXX:-g++}" -print-file-name=libhiredis.so)")
+for kind in so a; do
+  try_with "$system" $kind -D WITH_TLS=OFF
+done
 unpacked=$(find "$project/build/trixie/root" -name libhiredis.so -printf '%h' 2>/dev/null) || true
-if [[ ! $unpacked || ${REDIS_LOCK_LONG-} ]]; then  # each hiredis costs a build of the library
-  for kind in so a; do
-    try_with "$system" $kind -D WITH_TLS=OFF
-  done
-fi
 if [[ $unpacked ]]; then
   root=$project/build/trixie/root/usr
   rm -rf "$work/build"
