@@ -87,7 +87,7 @@ run_server() {
   fi
   heading "$server: $version"
   versions+=("$server: $version")
-  REDIS_LOCK_TEST_SERVER=$program ctest --test-dir "$build" -L '^(integration|conformance|faults)$' \
+  REDIS_LOCK_TEST_SERVER=$program ctest --test-dir "$build" -L '^(integration|conformance|faults|fleet_faults)$' \
     "${in_parts[@]}" -j "$waiting_jobs" --output-on-failure --no-tests=error || failed+=("$server")
 }
 

@@ -152,8 +152,8 @@ run_stage() {
     *) run=("${fixed_addresses[@]}" ctest --preset "$stage" "${options[@]}") ;;
   esac
   if [[ $stage == gcc && " ${stages[*]} " == *" valkey "* ]]; then
-    # The stage valkey runs these programs, and the sanitizers run their tests on Redis.
-    run+=(-LE '^quick$' -LE '^(integration|faults)$')
+    # The stage valkey runs these programs, and the sanitizers run most of their tests on Redis.
+    run+=(-LE '^(integration|faults)$')
   fi
   SECONDS=0
   "${run[@]}" 2>&1 | tee "$log" || status=$?

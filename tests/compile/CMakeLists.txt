@@ -71,7 +71,7 @@ if(TARGET redis_lock::tls)
 endif()
 set(whole_library ${with_tls} ${CMAKE_CURRENT_SOURCE_DIR}/every_member.cpp)
 accepted(cxx17 none 17 ${whole_library})  # CI has for_32_bits, which is C++17 too
-accepted(cxx23 GNU 23 ${whole_library})
+accepted(cxx23 none 23 ${whole_library})
 accepted(cxx20 none 20 ${whole_library})  # CI has no_rtti and tls_by_gcc
 accepted(no_rtti Clang 17 -fno-rtti ${whole_library})
 # Where the definitions of the library do not matter, they are left out: they are most of the work.
@@ -159,13 +159,13 @@ if(TARGET redis_lock::tls AND CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND REDIS_L
   set_tests_properties(compile.tls_by_gcc PROPERTIES LABELS compile TIMEOUT 600)
 endif()
 
-# The program redis-lock, in the compiler that does not build it in its preset.
+# The program redis-lock, in the compiler that does not build it in its preset: by ctest -C Long.
 find_package(CLI11 QUIET)
 find_package(nlohmann_json QUIET)
 if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND CLI11_FOUND AND nlohmann_json_FOUND)
   file(GLOB sources ${CMAKE_CURRENT_SOURCE_DIR}/../../tools/redis-lock/*.cpp)
   list(TRANSFORM sources PREPEND "-include;")
-  accepted(command any 20 ${declarations} ${sources} -x c++ /dev/null)
+  accepted(command none 20 ${declarations} ${sources} -x c++ /dev/null)
 endif()
 
 # What must not compile: the compiler says what is wrong in these words. The second: Lock as a capability.

@@ -33,7 +33,7 @@ redis_lock_test(redis_lock_fleet_test
   FRAMEWORK gtest LABEL faults CXX_STANDARD 20 TIMEOUT 300 UNITY
   SOURCES sentinel_test.cpp sentinel_reports_test.cpp cluster_test.cpp
   PARTS "sentinel=*Sentinel*" "cluster=-*Sentinel*:AtomicMigration.*")
-set_tests_properties(faults.sentinel faults.cluster PROPERTIES COST 900)
+set_tests_properties(faults.sentinel faults.cluster PROPERTIES LABELS fleet_faults COST 900)
 # These tests fail on a server before Valkey 9, so only tests/matrix.sh runs them, with `ctest -C Valkey9`.
 add_test(NAME faults.atomic_migration CONFIGURATIONS Valkey9
   COMMAND redis_lock_fleet_test --gtest_filter=AtomicMigration.*)

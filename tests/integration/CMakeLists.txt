@@ -106,15 +106,10 @@ if(is_gcc AND NOT CMAKE_CXX_FLAGS MATCHES "sanitize")
     FRAMEWORK gtest LABEL integration SOURCES system_calls_test.cpp TIMEOUT 180 PARTS "system_calls=*")
   target_link_libraries(redis_lock_system_calls_test PRIVATE ${CMAKE_DL_LIBS})
 endif()
-# All of them once more, as a user who may do no more than docs/deploying.md says; in four parts that run at
-# the same time. In one preset: what the server refuses does not depend on the compiler.
-if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND NOT CMAKE_CXX_FLAGS MATCHES "coverage|sanitize")
-  foreach(part RANGE 3)
-    foreach(program IN ITEMS integration cxx20)
-      set(name integration.as_the_least_user.${program}_${part})
-      add_test(NAME ${name} COMMAND redis_lock_${program}_test --gtest_brief=1)
-      set_tests_properties(${name} PROPERTIES LABELS least_user TIMEOUT 600 COST 15 ENVIRONMENT
-        "REDIS_LOCK_TEST_ACL=1;GTEST_TOTAL_SHARDS=4;GTEST_SHARD_INDEX=${part}")
-    endforeach()
-  endforeach()
+# In the stage tsan, the library has only the rights that docs/deploying.md lists. What the server refuses does not
+# depend on the build, so that saves a further run of the tests.
+if(CMAKE_CXX_FLAGS MATCHES "sanitize=thread")
+  get_directory_property(parts TESTS)
+  list(FILTER parts INCLUDE REGEX "part_[0-9]+_of_redis_lock_(integration|cxx20)_test$")
+  set_property(TEST ${parts} APPEND PROPERTY ENVIRONMENT REDIS_LOCK_TEST_ACL=1)
 endif()
