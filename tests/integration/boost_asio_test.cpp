@@ -1,4 +1,5 @@
-// Locks on the event loop of Boost.Asio. tests/platforms.sh links this file with asio_test.cpp.
+// Locks on the event loop of Boost.Asio. With the CMake option REDIS_LOCK_EVERY_COMPILER, this file
+// is linked into one program with asio_test.cpp.
 
 #include <utility>  // awaitable.hpp of Boost 1.74 forgets it
 

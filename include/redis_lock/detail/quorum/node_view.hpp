@@ -108,7 +108,8 @@ struct NodeView {
   bool was_key_taken_by_other = false;
   /// Whether the node has replied to the release.
   bool has_answered_release = false;
-  /// Whether an earlier release got no reply or is being resent, so that a missing key is not a loss.
+  /// Whether an earlier release got no reply, or is being resent. That release may have freed the
+  /// key, so a missing key is then not a loss.
   bool may_have_released = false;
   bool may_have_abandoned_id = false;
 
