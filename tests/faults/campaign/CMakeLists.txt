@@ -65,14 +65,14 @@ target_compile_definitions(redis_lock_faulty_campaign PRIVATE REDIS_LOCK_FAULTY_
 # These runs have fixed seeds, so that they inject the same faults every time. run.sh draws new seeds.
 if(run_campaign)
   add_test(NAME campaign.short COMMAND redis_lock_campaign --seconds 60 --seed 1)
-  # It waits more than it computes: started first, it costs the others little.
+  # The run mostly sleeps. Its high COST makes CTest start it first, so that it overlaps with the other tests.
   set_tests_properties(campaign.short PROPERTIES LABELS campaign TIMEOUT 300 COST 1000)
   add_test(NAME campaign.finds_faulty_protocol COMMAND redis_lock_faulty_campaign --seconds 5 --seed 1)
   set_tests_properties(campaign.finds_faulty_protocol PROPERTIES LABELS campaign TIMEOUT 120)
   foreach(servers sentinel cluster quorum)
     add_test(NAME campaign.${servers}
       COMMAND redis_lock_campaign --servers ${servers} --seconds 25 --seed 1)
-    # One after the other, as each has up to ten servers.
+    # Each of these runs starts up to ten servers, so RESOURCE_LOCK lets only one run at a time.
     set_tests_properties(campaign.${servers} PROPERTIES
       LABELS campaign TIMEOUT 300 COST 900 RESOURCE_LOCK many_servers)
   endforeach()

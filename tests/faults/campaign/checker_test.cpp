@@ -59,7 +59,7 @@ TEST_P(Checker, Finds) { tell(GetParam().story); }
 INSTANTIATE_TEST_SUITE_P(
     Campaign, Checker,
     ::testing::ValuesIn(std::vector<Case>{
-        {"NothingWhereAllIsWell",
+        {"NoViolationInACorrectHistory",
          "1 acquires 0-10 token=1; 1 updates 20-30; 1 applied token=1; 1 unlocks 40-50; "
          "2 acquires 100-110 token=2; 2 updates 120-130; 2 applied token=2; 2 unlocks 140-150 => "
          "nothing, acquisitions=2, waits=2, guarded updates=2, tokens compared=2, undisturbed ms "
@@ -88,7 +88,7 @@ INSTANTIATE_TEST_SUITE_P(
         // The claim repeats the expiry of the grant, which the new master had received.
         {"OverlapIsNotExcusedByAPromotionInBetween",
          "1 acquires 0-10; 1 claims 20-1010; promotion 500-600; 2 holds 700-750 => overlap"},
-        {"OverlapIsNoneAfterTheHolderHasShortenedItsLease",
+        {"NoOverlapAfterTheHolderHasShortenedItsLease",
          "1 acquires 0-10; 1 extends 100-600 lease=50; 2 holds 200-250 => nothing"},
         {"OverlapIsFoundWithinAShortenedLease",
          "1 acquires 0-10; 1 extends 100-600 lease=300; 2 holds 200-250 => overlap"},
@@ -130,7 +130,7 @@ INSTANTIATE_TEST_SUITE_P(
          "1 holds 0-100 lease=300000; server-stop 90-200; "
          "2 calls 50-20000 what=try_lock_for outcome=busy; surveys 1000-14000 => nothing; "
          "surveys 15000-15000 => stuck waiter, waits hit before a probe=1"},
-        {"StuckWaiterIsNoneIfTheLockIsTakenOrUnobserved",
+        {"NoStuckWaiterIfTheLockIsTakenOrUnobserved",
          "1 holds 0-100 lease=300000; server-stop 90-200; "
          "2 calls 50-30000 what=try_lock_for outcome=busy; surveys 1000-11000; "
          "surveys 12000-12000 taken=b,a; surveys 13000-20000; surveys 24000-29000 => nothing"},
@@ -196,9 +196,9 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeakIsUsageThatStaysHighAfterAFault",
          "server-stop 0-100; 1 uses 10 count=9; 1 uses 5000 count=8; 2 holds 0-6900 => nothing; "
          "3 holds 6900-6901 => leak"},
-        {"LeakIsNoneIfUsageComesBackDown",
+        {"NoLeakIfUsageComesBackDown",
          "server-stop 0-100; 1 uses 10 count=9; 1 uses 5000 count=7; 2 holds 0-20000 => nothing"},
-        {"LeakIsWhatOutlivesTheClients",
+        {"LeakIsAResourceThatOutlivesTheClients",
          "1..2 uses 0 what=threads count=2 outcome=start; "
          "1 uses 10 what=threads count=2 outcome=end => nothing; "
          "2 uses 10 what=threads count=3 outcome=end => leak"},
@@ -217,11 +217,10 @@ INSTANTIATE_TEST_SUITE_P(
          "outcome=refused => unexpected error; "
          "2 acquires 9900-9910; 2 extends 10000-10005 lease=20 outcome=refused => unexpected "
          "error, unexpected error"},
-        {"SharedOverlapOfReadersIsNone",
-         "1..9 shares 0-500 => nothing, acquisitions of read locks=9"},
+        {"ReadersMayOverlap", "1..9 shares 0-500 => nothing, acquisitions of read locks=9"},
         {"SharedOverlapIsNotExcusedIfAReaderCameAfterTheLoss",
          "1 shares 0-100; reset 20-30; 2 shares 35-90; 3 holds 50-60 => overlap"},
-        {"PermitOverlapIsNoneUpToTheirNumber",
+        {"PermitsMayOverlapUpToTheCapacity",
          "1..3 shares 0-100 permits=3; 4 shares 99-200 permits=3 => nothing, acquisitions of "
          "permits=4"},
         {"TokenThatIsNotGreaterIsFound",
@@ -234,7 +233,7 @@ INSTANTIATE_TEST_SUITE_P(
         {"TokenMustBeGreaterThanAllBefore",
          "1 acquires 0-10 token=7; 1 unlocks 11-12; 2 acquires 5-20 token=5; 2 unlocks 21-22; "
          "3 holds 30-40 token=6 => token not increasing"},
-        {"TokenBeginsAnewWhenTheFenceIsLost",
+        {"TokensRestartWhenTheCounterIsLost",
          "1 holds 0-100 token=7; flush-all|server-empty 200-300; 2 holds 400-500 token=1; "
          "3 holds 600-700 token=2 => nothing; 4 holds 800-900 token=2 => token not increasing"},
         {"TokenOutlivesAResetAndARestartWithData",
@@ -246,10 +245,10 @@ INSTANTIATE_TEST_SUITE_P(
         {"TokenIsNotComparedIfPromotionMayForgetIt",
          "1 holds 0-100 token=6; 2 holds 150-250 token=7; promotion 140-300; "
          "3 holds 400-500 token=7 => nothing, tokens not compared=1"},
-        {"LostEarlyIsFoundWhereNoDataWereLost",
+        {"EarlyLossIsFoundUnlessDataWasLost",
          "1 acquires 0-10; 1 unlocks 500-510 outcome=lease_lost => lost early; "
          "flush-all 100-110 => nothing"},
-        {"LostEarlyIsNoneJustBeforeTheLeaseEnds",
+        {"NoEarlyLossJustBeforeTheLeaseEnds",
          "1 acquires 0-10; 1 unlocks 900-920 outcome=lease_lost => nothing"},
         {"UpdateThatWasAcknowledgedIsThereOnce",
          "1 acquires 0-10 token=1; 1 updates 20-30; 1 unlocks 1020-1030 => lost update; "
@@ -262,10 +261,10 @@ INSTANTIATE_TEST_SUITE_P(
          "1 updates 1020-1030 outcome=lease_lost|loading|no-master => nothing, guarded updates "
          "refused=1; "
          "1 applied token=1 => refused update applied"},
-        {"UpdateBehindOneOfALaterHolderIsFound",
+        {"UpdateAfterThatOfALaterHolderIsFound",
          "1 acquires 0-10 token=1; 2 acquires 1020-1030 token=2; 2 updates 1040-1050; "
          "1 updates 1045-1060; 2 applied token=2; 1 applied token=1 => stale update"},
-        {"UpdateThatNobodyAskedForIsFound",
+        {"UpdateThatNoWorkerSentIsFound",
          "1 holds 0-10; 1 applied token=1 update=77 => unknown update"},
         {"UpdateMayBeLostWithAnUnreadLedger",
          "1 updates 10-50; server-empty 40-60 => nothing, guarded updates lost with data=1; "
@@ -279,41 +278,42 @@ INSTANTIATE_TEST_SUITE_P(
         {"LostWakeupIsFoundIfAWaiterNeverReturns",
          "1 holds 0-100; 2 calls 50 what=try_lock_for patience=3000; "
          "2 ends 4000 outcome=finished => lost wakeup"},
-        {"LostWakeupIsNoneWhileTheLockMayBeHeld",
+        {"NoLostWakeupWhileTheLockMayBeHeld",
          "1 acquires 0-10 lease=4000; 1 unlocks 20-30 outcome=timed_out; 2 acquires 50-4100; "
          "2 unlocks 4110-4120 => nothing"},
-        {"LostWakeupIsNoneUntilTheReleaseHasSurelyRun",
+        {"NoLostWakeupUntilTheReleaseHasSurelyRun",
          "1 acquires 0-10 lease=4000; 1 unlocks 20-30 what=deferred_unlock; 2 acquires 50-4100; "
          "2 unlocks 4110-4120 => nothing"},
         // The lock has been free since 1020.
-        {"LostWakeupIsFoundAfterADeadHoldersLease",
+        {"LostWakeupIsFoundAfterACrashedHoldersLease",
          "1 acquires 0-10; holder-kill 20-30 of=b; 1 ends 20; 2 acquires 50-2300; "
          "2 unlocks 2310-2320 => nothing; 3 acquires 2315-3700; 3 unlocks 3710-3720 => lost "
          "wakeup"},
         // The fault has consequences until 4000.
-        {"LostWakeupIsNoneWhileFormerWaitersMayHoldIt",
+        {"NoLostWakeupWhileFormerWaitersMayHoldIt",
          "1 holds 0-100; link-stall 90-200; "
          "3 calls 120-3920 what=try_lock_for outcome=busy patience=3800; 2 acquires 4010-6100; "
          "2 unlocks 6110-6120 => nothing"},
-        {"LostWakeupIsNoneIfPromotionMayForgetTheRelease",
+        {"NoLostWakeupIfPromotionMayForgetTheRelease",
          "1 acquires 0-10 lease=8000; promotion 80-200; 1 unlocks 90-100; 2 acquires 4100-7900; "
          "2 unlocks 7910-7920 => nothing"},
-        {"LostWakeupOfAReaderBehindReadersIsFound",
+        {"LostWakeupIsFoundIfAReaderWaitsForReaders",
          "1..2 acquires 0-1 lease=4000 permits=any; 1..2 unlocks 3000-3001; "
          "9 acquires 10-2900 lease=-3000 permits=any; 9 unlocks 2910-2920 => lost wakeup"},
-        {"LostWakeupOfAPausedReaderIsNone",
+        {"NoLostWakeupIfTheReaderIsPaused",
          "9 acquires 10-2900 permits=any; 9 unlocks 2910-2920 => lost wakeup; "
          "waiter-stop 20-2890 process=9 => nothing"},
-        {"LostWakeupOfAReaderBehindAWriterIsNone",
+        {"NoLostWakeupIfAReaderWaitsForAWriter",
          "1..1 acquires 0-1 lease=4000 permits=1; 1..1 unlocks 3000-3001; "
          "9 acquires 10-2900 lease=-3000 permits=any; 9 unlocks 2910-2920 => nothing"},
         {"HangIsAnOperationThatTakesTooLong",
          "1 calls 1-8802 what=try_lock|unlock|guarded_eval outcome=timed_out => hang"},
-        {"HangIsNoneJustBeforeThat", "1 calls 1-8801 what=try_lock outcome=timed_out => nothing"},
-        {"HangIsAWaitThatOutlivesItsPatience",
+        {"NoHangJustWithinTheTimeLimit",
+         "1 calls 1-8801 what=try_lock outcome=timed_out => nothing"},
+        {"HangIsAWaitThatOutlastsItsTimeLimit",
          "1 calls 1-6801 what=try_lock_for patience=1000 outcome=timed_out => nothing; "
          "2 calls 1-6802 what=try_lock_for patience=1000 outcome=timed_out => hang"},
-        {"HangIsNotTheTimeOfAFault",
+        {"HangDoesNotCountTheTimeOfAFault",
          "waiter-stop 5-1005; 1 calls 1-9801 what=try_lock outcome=timed_out => nothing; "
          "2 calls 1-9802 what=try_lock outcome=timed_out => hang"},
         {"LeftBehindIsAnIdThatOutlivesACancelledWait",
@@ -328,7 +328,7 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindIsNotHiddenByReadersIfItKeepsWritersOut",
          "1 acquires 0-1 lease=60000 permits=any; 1 seen 10-9000 id=reader permits=any => nothing; "
          "1 seen 10-9000 id=writer => left behind"},
-        {"LeftBehindIsNotTheEarlierIdOfAWriterThatAFaultMet",
+        {"LeftBehindIsNotTheEarlierIdOfAWriterAfterAFault",
          "2 acquires 0-1 lease=60000 permits=any; 1 calls 10-9000 what=lock id=other; "
          "1 seen 100-8000 => left behind; server-stop 8100-8200 => nothing"},
         {"LeftBehindMayStayForItsLeaseAfterAnError",
@@ -337,10 +337,10 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindMayComeBackWithAPromotion",
          "1 acquires 0-1 lease=10000; 1 unlocks 999-1000; 1 seen 1-9000; "
          "promotion 900-1100 => nothing"},
-        {"LeftBehindMayBeADeferredReleaseThatALongFaultMet",
+        {"LeftBehindMayBeADeferredReleaseAfterALongFault",
          "1 acquires 0-1 lease=20000; 1 unlocks 100-101 what=deferred_unlock; server-stop 50-3050; "
          "1 seen 1-10000 => nothing"},
-        {"LeftBehindIsADeferredReleaseThatAShortFaultMet",
+        {"LeftBehindIsADeferredReleaseAfterAShortFault",
          "1 acquires 0-1 lease=20000; 1 unlocks 100-101 what=deferred_unlock; server-stop 50-2050; "
          "1 seen 1-10000 => left behind"},
         {"HangIsFoundWhereAnOperationNeverReturns", "1 calls 1 what=extend; 1 ends 9000 => hang"},
@@ -353,7 +353,7 @@ INSTANTIATE_TEST_SUITE_P(
         {"ErrorAboutAMissingMasterNeedsAFault",
          "1 unlocks 0-10 outcome=no-master => unexpected error; "
          "master-stop 5-20 of=b => unexpected error; master-stop 5-20 => nothing"},
-        {"ErrorAboutAMissingMasterIsExplainedByAnotherOnesSuccessor",
+        {"ErrorAboutAMissingMasterIsExplainedByTheFailoverOfAnotherMaster",
          "1 unlocks 0-10 outcome=no-master; promotion 5-20 of=b => nothing"}}),
     [](const auto& one) { return std::string{one.param.name}; });
 

@@ -16,7 +16,7 @@ using namespace std::chrono_literals;
 using ::testing::HasSubstr;
 using ::testing::ThrowsMessage;
 
-TEST(History, ThatIsEmptyHasNothingToFind) { EXPECT_TRUE(check({}).findings.empty()); }
+TEST(History, HasNoViolationsIfEmpty) { EXPECT_TRUE(check({}).findings.empty()); }
 
 TEST(History, IsCompleteUntilItsOldestRunningOperation) {
   History history;
@@ -69,7 +69,7 @@ TEST(History, RefusesAMalformedRecord) {
   }
 }
 
-TEST(History, ThatContradictsItselfIsRefused) {
+TEST(History, IsRefusedIfItContradictsItself) {
   const std::string invoke = "invoke 1 1 0 5 lock a 0 - 0 0 0 1 -\n";
   const std::string result = "result 2 1 0 5 lock a 0 busy 0 0 0 1 -\n";
   for (const auto& [text, complaint] : std::vector<std::pair<std::string, std::string>>{

@@ -53,7 +53,7 @@ struct Role {
   std::vector<std::string> names;  ///< The worker's locks, or its families of short-lived names.
   Link link = Link::unix_socket;
   int threads = 1;
-  std::chrono::milliseconds lease{};
+  std::chrono::milliseconds lease = 10s;
   bool renewed = true;
   bool fencing = true;
   bool deferred_unlock = false;
@@ -103,82 +103,186 @@ struct Role {
   }
 };
 
+using Roles = std::vector<Role>;
+
+/// Returns the workers that contend constantly for Locks whose leases a fault can outlast.
+[[nodiscard]] inline Roles short_lease_roles() {
+  return {
+      {.names = {"brief"}, .threads = 2, .lease = 400ms, .renewed = false},
+      {.names = {"brief"},
+       .link = Link::tcp,
+       .threads = 2,
+       .lease = 400ms,
+       .renewed = false,
+       .deferred_unlock = true,
+       .moved_clock = true},
+      {.names = {"renewed"}, .link = Link::first_proxy, .threads = 2, .lease = 900ms},
+      {.names = {"renewed", "brief"},
+       .link = Link::second_proxy,
+       .threads = 2,
+       .lease = 600ms,
+       .moved_clock = true},
+      {.names = {"shared"},
+       .threads = 3,
+       .lease = 1s,
+       .fencing = false,
+       .local_handoffs = 5,
+       .share_locks = true},
+      {.names = {"shared", "renewed"},
+       .link = Link::tcp,
+       .threads = 2,
+       .lease = 1s,
+       .renewed = false,
+       .fencing = false,
+       .deferred_unlock = true},
+  };
+}
+
+/// Returns the workers that contend constantly for a SharedLock and a Semaphore with short leases.
+[[nodiscard]] inline Roles several_holder_roles() {
+  return {
+      {.names = {"catalog"},
+       .threads = 3,
+       .lease = 600ms,
+       .share_locks = true,
+       .kind = Kind::shared_lock},
+      {.names = {"catalog"},
+       .link = Link::first_proxy,
+       .threads = 2,
+       .lease = 900ms,
+       .kind = Kind::shared_lock},
+      {.names = {"catalog"},
+       .link = Link::second_proxy,
+       .threads = 2,
+       .lease = 500ms,
+       .renewed = false,
+       .deferred_unlock = true,
+       .moved_clock = true,
+       .kind = Kind::shared_lock},
+      {.names = {"pool"},
+       .link = Link::first_proxy,
+       .threads = 3,
+       .lease = 600ms,
+       .fencing = false,
+       .kind = Kind::semaphore,
+       .permits = 3},
+      {.names = {"pool"},
+       .link = Link::second_proxy,
+       .threads = 3,
+       .lease = 500ms,
+       .renewed = false,
+       .fencing = false,
+       .deferred_unlock = true,
+       .moved_clock = true,
+       .kind = Kind::semaphore,
+       .permits = 3},
+  };
+}
+
+/// Returns the workers that reveal lost wake-ups. Their leases are long, and few callers arrive, so
+/// a waiter that misses its signal usually stays blocked until its next probe.
+[[nodiscard]] inline Roles wakeup_roles() {
+  return {
+      {.names = {"slow"}, .leisurely = true},
+      {.names = {"slow"}, .link = Link::tcp, .moved_clock = true, .leisurely = true},
+      {.names = {"steady"}, .leisurely = true},
+      {.names = {"steady"}, .link = Link::tcp, .moved_clock = true, .leisurely = true},
+      {.names = {"archive"},
+       .threads = 3,
+       .share_locks = true,
+       .leisurely = true,
+       .kind = Kind::shared_lock},
+      {.names = {"archive"},
+       .link = Link::tcp,
+       .threads = 3,
+       .moved_clock = true,
+       .leisurely = true,
+       .kind = Kind::shared_lock},
+      {.names = {"berths"},
+       .threads = 3,
+       .fencing = false,
+       .leisurely = true,
+       .kind = Kind::semaphore,
+       .permits = 2},
+      {.names = {"berths"},
+       .link = Link::tcp,
+       .threads = 2,
+       .fencing = false,
+       .leisurely = true,
+       .kind = Kind::semaphore,
+       .permits = 2},
+  };
+}
+
+/// Returns the workers that reveal keys that are left behind. Their leases are long, and their
+/// locks are handed off constantly, through proxies.
+[[nodiscard]] inline Roles left_behind_roles() {
+  return {
+      {.names = {"rushed", "hurried"},
+       .link = Link::first_proxy,
+       .threads = 3,
+       .deferred_unlock = true},
+      {.names = {"rushed", "hurried"}, .link = Link::late_proxy, .threads = 2},
+      {.names = {"lobby"},
+       .link = Link::first_proxy,
+       .threads = 3,
+       .deferred_unlock = true,
+       .kind = Kind::shared_lock},
+      {.names = {"lobby"}, .link = Link::late_proxy, .threads = 2, .kind = Kind::shared_lock},
+  };
+}
+
+/// Returns the workers that reveal a holder that relies on too much of its lease while a reply is
+/// on its way.
+[[nodiscard]] inline Roles slow_reply_roles() {
+  return {
+      {.names = {"remote"}, .link = Link::slow_proxy, .lease = 2s, .lease_changes = 40},
+      {.names = {"remote"}, .lease = 2s, .workload = Workload::polling},
+  };
+}
+
+/// Returns the workers of a service with many short-lived names, and three short-lived processes.
+[[nodiscard]] inline Roles service_roles() {
+  const Role command{.names = {"task"},
+                     .link = Link::tcp,
+                     .lease = long_lease,
+                     .fencing = false,
+                     .workload = Workload::command};
+  return {
+      {.names = {"order"},
+       .link = Link::tcp,
+       .threads = 4,
+       .lease = long_lease,
+       .fencing = false,
+       .workload = Workload::requests},
+      {.names = {"order", "report", "job"},
+       .link = Link::tcp,
+       .threads = 5,
+       .lease = long_lease,
+       .fencing = false,
+       .deferred_unlock = true,
+       .workload = Workload::batches},
+      {.names = {"order", "report", "job"},
+       .link = Link::first_proxy,
+       .threads = 5,
+       .lease = long_lease,
+       .fencing = false,
+       .workload = Workload::batches},
+      command,
+      command,
+      command,
+  };
+}
+
 /// Returns the roles of all workers. The index of a role is called its slot. On a cluster, the
 /// locks are spread over all three masters.
-///
-/// - "slow", "steady", "archive" and "berths" reveal lost wake-ups. Their leases are long, and few
-///   callers arrive, so a waiter that misses its signal usually stays blocked until its next probe.
-/// - "rushed", "hurried" and "lobby" reveal keys that are left behind. Their leases are long, and
-///   they are handed off constantly, through proxies.
-/// - "remote" reveals a holder that relies on too much of its lease while a reply is on its way.
-/// - "order", "report" and "job" are the families of a service with many short-lived names.
-/// - "task" is the family of the short-lived processes.
-[[nodiscard]] inline const std::vector<Role>& roles() {
-  static const std::vector<Role> all = [] {
-    std::vector<Role> made(31);
-    made[0] = {{"brief"}, Link::unix_socket, 2, 400ms, false};
-    made[1] = {{"brief"}, Link::tcp, 2, 400ms, false};
-    made[1].deferred_unlock = made[1].moved_clock = true;
-    made[2] = {{"renewed"}, Link::first_proxy, 2, 900ms};
-    made[3] = {{"renewed", "brief"}, Link::second_proxy, 2, 600ms};
-    made[3].moved_clock = true;
-    made[4] = {{"slow"}, Link::unix_socket, 1, 10s};
-    made[5] = {{"slow"}, Link::tcp, 1, 10s};
-    made[5].moved_clock = true;
-    made[4].leisurely = made[5].leisurely = true;
-    made[6] = {{"shared"}, Link::unix_socket, 3, 1s, true, false};
-    made[6].local_handoffs = 5;
-    made[6].share_locks = true;
-    made[7] = {{"shared", "renewed"}, Link::tcp, 2, 1s, false, false};
-    made[7].deferred_unlock = true;
-    made[8] = made[4];
-    made[9] = made[5];
-    made[8].names = made[9].names = {"steady"};
-
-    made[10] = {{"catalog"}, Link::unix_socket, 3, 600ms};
-    made[10].share_locks = true;
-    made[11] = {{"catalog"}, Link::first_proxy, 2, 900ms};
-    made[12] = {{"catalog"}, Link::second_proxy, 2, 500ms, false};
-    made[12].deferred_unlock = made[12].moved_clock = true;
-    made[13] = {{"archive"}, Link::unix_socket, 3, 10s};
-    made[13].share_locks = made[13].leisurely = true;
-    made[14] = {{"archive"}, Link::tcp, 3, 10s};
-    made[14].moved_clock = made[14].leisurely = true;
-    for (std::size_t i = 10; i <= 14; ++i) made[i].kind = Kind::shared_lock;
-
-    made[15] = {{"pool"}, Link::first_proxy, 3, 600ms, true, false};
-    made[16] = {{"pool"}, Link::second_proxy, 3, 500ms, false, false};
-    made[16].deferred_unlock = made[16].moved_clock = true;
-    made[15].permits = made[16].permits = 3;
-    made[17] = {{"berths"}, Link::unix_socket, 3, 10s, true, false};
-    made[18] = {{"berths"}, Link::tcp, 2, 10s, true, false};
-    made[17].permits = made[18].permits = 2;
-    made[17].leisurely = made[18].leisurely = true;
-    for (std::size_t i = 15; i <= 18; ++i) made[i].kind = Kind::semaphore;
-
-    made[19] = {{"rushed", "hurried"}, Link::first_proxy, 3, 10s};
-    made[20] = {{"rushed", "hurried"}, Link::late_proxy, 2, 10s};
-    made[21] = {{"lobby"}, Link::first_proxy, 3, 10s};
-    made[22] = {{"lobby"}, Link::late_proxy, 2, 10s};
-    made[21].kind = made[22].kind = Kind::shared_lock;
-    made[19].deferred_unlock = made[21].deferred_unlock = true;
-
-    made[23] = {{"remote"}, Link::slow_proxy, 1, 2s};
-    made[23].lease_changes = 40;
-    made[24] = {{"remote"}, Link::unix_socket, 1, 2s};
-    made[24].workload = Workload::polling;
-
-    made[25] = {{"order"}, Link::tcp, 4, long_lease, true, false};
-    made[25].workload = Workload::requests;
-    made[26] = {{"order", "report", "job"}, Link::tcp, 5, long_lease, true, false};
-    made[26].workload = Workload::batches;
-    made[27] = made[26];
-    made[27].link = Link::first_proxy;
-    made[26].deferred_unlock = true;
-    made[28] = {{"task"}, Link::tcp, 1, long_lease, true, false};
-    made[28].workload = Workload::command;
-    made[29] = made[30] = made[28];
-    return made;
+[[nodiscard]] inline const Roles& roles() {
+  static const Roles all = [] {
+    Roles joined;
+    for (const auto& group : {short_lease_roles(), several_holder_roles(), wakeup_roles(),
+                              left_behind_roles(), slow_reply_roles(), service_roles()})
+      joined.insert(joined.end(), group.begin(), group.end());
+    return joined;
   }();
   return all;
 }
