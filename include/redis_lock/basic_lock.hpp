@@ -171,13 +171,17 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// errc::not_owned, errc::lease_lost, errc::not_expirable, or the errors of lock().
   void extend();
 
-  /// Makes the lease expire `lease` from now, in one round trip. With auto_renewal, the next
-  /// renewal sets the lease to Options::expire again. Throws Error like extend(). Throws
+  /// Makes the lease expire `lease` from now, in one round trip. Renewals never shorten that lease:
+  /// they resume when two thirds of Options::expire are left. Throws Error like extend(). Throws
   /// std::invalid_argument if `lease` is not positive, or is no_expiry.
   ///
   /// If `lease` is shorter than the remaining lease, expires_at() moves before the command is sent.
   /// So the lock is lost if the reply takes longer than `lease`. If Redis refuses the command in
   /// time, the previous lease applies again.
+  ///
+  /// If a command of either extend() gets no reply, Redis may still run it later, even if a retry
+  /// has succeeded. Until unlock(), each later extension or renewal then counts for at most the
+  /// lease of that command. expires_at() shows how long the holder can rely on the lock.
   void extend(std::chrono::milliseconds lease);
 
   /// Returns whether this object holds the lock and its lease has not expired. No I/O. If true, no

@@ -1,7 +1,10 @@
 // Extensions that shorten a lease, as the holder's other threads see them.
 
+#include <algorithm>
 #include <future>
 #include <stop_token>
+
+#include <redis_lock/detail/lock/single_server.hpp>
 
 #include "role_fault.hpp"
 
@@ -77,6 +80,33 @@ TEST_P(ShorteningExtension, IsRetriedWhileRedisRefusesIt) {
   EXPECT_NO_THROW(extension.get());
 }
 
+using AutomaticRenewal = ShorteningExtension;
+INSTANTIATE_TEST_SUITE_P(, AutomaticRenewal,
+                         Values(Role::lock, Role::quorum, Role::writer, Role::permit), by_role);
+
+TEST_P(AutomaticRenewal, ThatRunsLateDoesNotShortenALongExtension) {
+  while_held(renewed_for(3s), [&](auto& lock) {
+    const std::string call = role == Role::quorum ? "EVAL" : "EVALSHA";
+    const auto renews = [](const Command& command) { return command.back() == "renew"; };
+    // Lets all nodes of a QuorumLock join, and get the extend() that has loaded the script.
+    const auto first_end = lock.expires_at();
+    ASSERT_TRUE(eventually([&] { return lock.expires_at() > first_end + 500ms; }));
+    proxies.each([&](Proxy& proxy) { proxy.inject(call, Fault::lose_request); });
+    proxies.each(
+        [](Proxy& proxy) { EXPECT_TRUE(eventually([&] { return proxy.faults_left() == 0; })); });
+    ASSERT_TRUE(eventually([&] { return !start_extend(lock, 1h).get(); }));
+    EXPECT_GT(lock.expires_at(), steady_clock::now() + 50min);
+    proxies.each([&](Proxy& proxy) {
+      const auto sent = proxy.commands();
+      const auto late = std::find_if(sent.rbegin(), sent.rend(), renews);
+      ASSERT_NE(late, sent.rend());
+      const auto& words = *late;
+      servers.command(words[0], words[1], words[2], words[3], words[4], words[5], words[6]);
+    });
+    EXPECT_GT(servers.longest_lease(), 50min);
+  });
+}
+
 using ShortenedLease = OnOwnServer;
 
 TEST_F(ShortenedLease, IsNotInDoubtBecauseAnIdleConnectionWasClosed) {
@@ -125,7 +155,7 @@ TEST_F(ShortenedLease, StaysLostAfterALateRefusal) {
 
 TEST_F(ShortenedLease, IsAssumedAfterAnErrorThatAProxyMayHaveMadeUp) {
   const FakeServer proxy{FakeServer::each_command([](const Command& command) -> std::string {
-    if (command.back() == "60000") return "-ERR Connection timed out\r\n";
+    if (command.size() > 5 && command[5] == "60000") return "-ERR Connection timed out\r\n";
     return command.front() == "SET" ? "+OK\r\n" : ":0\r\n";
   })};
   Lock lock{proxy.uri(), name, leased_for(1h)};
@@ -134,16 +164,29 @@ TEST_F(ShortenedLease, IsAssumedAfterAnErrorThatAProxyMayHaveMadeUp) {
   EXPECT_LT(lock.expires_at(), steady_clock::now() + 1min);
 }
 
-TEST_F(ShortenedLease, IsAssumedAfterARenewalThatWasResent) {
+TEST_F(ShortenedLease, IsAssumedAfterAnExtensionThatWasResent) {
   Proxy proxy{server.endpoint()};
-  const Client client{proxy.uri("command_timeout=1m")};
-  Lock lock{client, name, renewed_for(3s)};
+  Lock lock{proxy.uri("command_timeout=1m"), name, leased_for(1min)};
   lock.lock();
   lock.extend();
   proxy.inject("EVALSHA", Fault::lose_request);
-  ASSERT_TRUE(eventually([&] { return proxy.faults_left() == 0; }));
-  lock.extend(1h);  // waits for the renewal, whose first attempt Redis might still run
-  EXPECT_LT(lock.expires_at(), steady_clock::now() + 3s);
+  lock.extend();
+  lock.extend(1h);
+  EXPECT_LT(lock.expires_at(), steady_clock::now() + 1min);
+}
+
+TEST_F(ShortenedLease, OfANewMasterIsRestoredByTheRenewalAfterTheFailover) {
+  using namespace redis_lock::detail;
+  const auto client = std::make_shared<ClientState>(server.endpoint());
+  LockState<SingleServer> lock{BackendArguments{client}, name, renewed_for(1min)};
+  ASSERT_TRUE(lock.acquire("lock", never, never));
+  lock.extend(1h);
+  const auto before = lock.latest_lease()->owned_until();
+  redis.command("PEXPIRE", key, 60'000);
+  client->renewer().renew_all_now();
+  EXPECT_TRUE(eventually([&] { return servers.longest_lease() > 50min; }));
+  lock.close();
+  EXPECT_GE(lock.latest_lease()->owned_until(), before);
 }
 
 }  // namespace

@@ -184,7 +184,7 @@ TEST_F(Confirmation, IsOneExtendWithLessThanThatLeft) {
   ASSERT_EQ(redis.exchanges.size(), 3U);
   EXPECT_THAT(redis.exchanges[2].commands,
               ElementsAre(Command{"EVALSHA", std::string(extend_script.digest), "1", "lock:n",
-                                  "mine", "900"}));
+                                  "mine", "900", ""}));
 }
 
 TEST_F(Confirmation, ThatIsRefusedContinuesTheWait) {

@@ -69,6 +69,19 @@ TEST_F(LeaseEnds, StayWithinTheLeaseOfAnExtensionInDoubt) {
   EXPECT_EQ(end.certain_renewal(), 97ms);
 }
 
+TEST_F(LeaseEnds, AreKeptByARenewalOnlyIfItAsksForTheRemainingLease) {
+  for (auto lease = 600'000ms; lease < 600'200ms; ++lease) {
+    end.on_granted(start, lease);
+    const auto before = end.certain_until();
+    end.on_renewal_sent(start + 1s, end.remaining_lease(start + 1s));
+    end.on_confirmed();
+    ASSERT_EQ(end.certain_until(), before);
+  }
+  end.on_renewal_sent(start, 30s);
+  end.on_confirmed();
+  EXPECT_EQ(end.certain_until(), start + 29698ms) << "a new master may have no more than that";
+}
+
 TEST_F(LeaseEnds, WarnAfterTheRenewalThatFollowsALongExtension) {
   LeaseEnd short_end{102ms};
   short_end.on_granted(start, 102ms);
@@ -77,8 +90,8 @@ TEST_F(LeaseEnds, WarnAfterTheRenewalThatFollowsALongExtension) {
   EXPECT_EQ(short_end.certain_until() - short_end.report_loss_at(), 9ms);
 }
 
-/// A holder and a server whose clock runs 1 % fast. The server runs the extensions that it has been
-/// sent in any order, at any time, or never.
+/// A holder and a server whose clock runs 1 % fast. The server runs the extensions and renewals
+/// that it has been sent in any order, at any time, or never.
 class LeaseModel {
  public:
   explicit LeaseModel(unsigned seed) : random_(seed) {
@@ -90,11 +103,12 @@ class LeaseModel {
   }
 
   void take_random_step() {
-    switch (random_() % 6) {
+    switch (random_() % 7) {
       case 0: return pass_time();
-      case 1: return send();
+      case 1: return send(false);
       case 2: return run_or_refuse(true);
       case 3: return run_or_refuse(false);
+      case 4: return send(true);
       default: return deliver_reply();
     }
   }
@@ -103,8 +117,9 @@ class LeaseModel {
   /// Returns the earliest time at which the server can free the key, whatever it runs from now on.
   [[nodiscard]] Time earliest_expiry() const {
     auto earliest = key_expires_at_;
-    for (const auto& each : in_transit_)
-      earliest = std::min(earliest, expiry_if_run_now(each.lease));
+    for (const auto& each : in_transit_) {
+      if (!each.is_renewal) earliest = std::min(earliest, expiry_if_run_now(each.lease));
+    }
     return earliest;
   }
   [[nodiscard]] int confirmations() const { return confirmations_; }
@@ -113,6 +128,7 @@ class LeaseModel {
   struct Extension {
     int number;
     milliseconds lease;
+    bool is_renewal;
   };
 
   /// Returns at least 2 ms, because a lease of 1 ms has no room for the drift allowance.
@@ -123,10 +139,15 @@ class LeaseModel {
   void pass_time() { now_ += any_lease() / 64; }
 
   /// Sends an extension. The holder gives up on the reply to the previous one, if that is pending.
-  void send() {
+  void send(bool is_renewal) {
     const auto lease = any_lease();
-    end_.on_extension_sent(now_, lease);
-    in_transit_.push_back({++latest_, lease});
+    const auto before = end_.certain_until();
+    is_renewal ? end_.on_renewal_sent(now_, lease) : end_.on_extension_sent(now_, lease);
+    EXPECT_TRUE(!is_renewal || end_.certain_until() == before);
+    in_transit_.push_back({++latest_, lease, is_renewal});
+    cap_ = std::min(cap_, cap_if_unanswered_);
+    cap_if_unanswered_ = is_renewal ? milliseconds::max() : lease;
+    promised_until_ = now_ + std::min(lease, cap_) * 99 / 100 - 2ms;
     has_latest_run_.reset();
   }
   void run_or_refuse(bool runs) {
@@ -136,12 +157,16 @@ class LeaseModel {
     const auto extension = *at;
     in_transit_.erase(at);
     if (now_ >= key_expires_at_) return;  // the reply "gone" changes no time
-    if (runs) key_expires_at_ = expiry_if_run_now(extension.lease);
+    if (runs)
+      key_expires_at_ = std::max(expiry_if_run_now(extension.lease),
+                                 extension.is_renewal ? key_expires_at_ : now_);
     if (extension.number == latest_) has_latest_run_ = runs;
   }
   void deliver_reply() {
     if (!has_latest_run_) return;
     *has_latest_run_ ? end_.on_confirmed() : end_.on_refused();
+    EXPECT_TRUE(!*has_latest_run_ || end_.certain_until() >= promised_until_);
+    cap_if_unanswered_ = milliseconds::max();
     confirmations_ += *has_latest_run_;
     has_latest_run_.reset();
   }
@@ -153,6 +178,10 @@ class LeaseModel {
   int latest_ = 0;                      // the number of the latest extension
   std::optional<bool> has_latest_run_;  // the reply to the latest extension, while it is in transit
   int confirmations_ = 0;
+  /// The shortest lease of an extension whose reply the holder has given up on, and the lease of the
+  /// extension that awaits its reply. Renewals count for neither.
+  milliseconds cap_ = milliseconds::max(), cap_if_unanswered_ = cap_;
+  Time promised_until_;  // the least that a confirmation of the latest extension must give
 };
 
 TEST_F(LeaseEnds, AreNeverLaterThanThoseOfAModelServer) {

@@ -381,7 +381,10 @@ class QuorumSimulation {
       case Kind::set: return take(i, sent);
       case Kind::read_holder: return answer(i, sent, false);
       case Kind::extend:
-        if (is_theirs) node.end = now_ + lease_at(node, request);
+        if (is_theirs) {
+          const bool is_renewal = request.extension == redis_lock::detail::Extension::renewal;
+          node.end = std::max(now_ + lease_at(node, request), is_renewal ? node.end : now_);
+        }
         return answer(i, sent, is_theirs);
       case Kind::release:
         if (is_theirs) node.key.clear();
@@ -474,7 +477,7 @@ class QuorumSimulation {
     auto& leases = process.leases;
     if (leases.phase() == Phase::held && now_ >= process.renewed_at + lease_ / 3) {
       process.renewed_at = now_;
-      leases.start_extension(lease_, now_);
+      leases.start_extension(lease_, now_, redis_lock::detail::Extension::renewal);
     }
     for (bool is_done = false; !std::exchange(is_done, true);) {
       leases.advance(now_);

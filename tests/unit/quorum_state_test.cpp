@@ -118,6 +118,16 @@ TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
   EXPECT_EQ(leases.rule().held_until(), start + 200ms + 988ms);
 }
 
+TEST_F(QuorumStates, AreNotCappedByTheUnansweredExtensionForOneThatJoins) {
+  answer(2, leases.take_request(2, start + 30ms), grant, start + 31ms);
+  for (std::size_t i = 0; i < 2; ++i)
+    leases.on_failure(i, leases.take_request(i, start + 60ms), false, start + 61ms);
+  leases.start_extension(60s, start + 200ms);
+  for (std::size_t i = 0; i < 2; ++i)
+    answer(i, leases.take_request(i, start + 200ms), grant, start + 201ms);
+  EXPECT_GT(leases.rule().held_until(), start + 59s);
+}
+
 TEST_F(QuorumStates, AreNotLostIfTheCopyOfARefusedReleaseHasFreedThem) {
   leases.start_release(start + 100ms);
   leases.on_failure(0, leases.take_request(0, start + 100ms), true, start + 101ms);

@@ -80,22 +80,6 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
   EXPECT_FALSE(later->is_lost());
 }
 
-TEST(RenewalAfterALongExtension, TimesOutBeforeTheLossThatItMayCause) {
-  std::promise<Time::duration> time_left;
-  auto result = time_left.get_future();
-  const ImmediateRenewals renewals{[&](const auto& batch, Time deadline) {
-    batch.front()->end.on_extension_sent(Time::clock::now(), 500ms);
-    time_left.set_value(batch.front()->end.report_loss_at() - deadline);
-    batch.front()->latest_renewal = {ScriptResult::gone};
-  }};
-  const auto lease = begin_lease(500ms);
-  lease->end.on_granted(Time::clock::now(), 24h);
-  renewals.renewer->track_lease(lease);
-  renewals.renewer->renew_all_now();
-  renewals.renewer->start();
-  EXPECT_GE(result.get(), 0ms);
-}
-
 TEST(HeldTime, IsNeverNegative) {
   Lease lease{1s};
   const auto now = Time::clock::now();

@@ -44,7 +44,7 @@ class MonitoredWaits : public Steps {
     return {"SET", "lock:n", "mine", "NX", "PX", expire};
   }
   [[nodiscard]] static Command extension(const char* expire) {
-    return call_of(extend_script, {"lock:n", "mine", expire});
+    return call_of(extend_script, {"lock:n", "mine", expire, ""});
   }
 
   static constexpr Contention hot{false, Contention::short_waits_to_become_hot};

@@ -24,12 +24,13 @@ namespace redis_lock::detail {
 ///    may still run that extension.
 ///
 /// An extension is in doubt from on_extension_sent() until on_confirmed() or on_refused(). If its
-/// reply is lost, the sender calls neither, and the extension stays in doubt permanently.
+/// reply is lost, the sender calls neither, and the extension stays in doubt permanently. A
+/// renewal cannot shorten the lease, so it needs only rule 2, and leaves no doubt.
 ///
 /// The class does no I/O, and does not read the clock.
 ///
 /// Threads. Any thread may call the const members at any time. The others must not run
-/// concurrently, and only the reply to the latest extension may be reported.
+/// concurrently, and only the reply to the latest extension or renewal may be reported.
 class LeaseEnd : Pinned {
  public:
   /// `full_lease` is the lease that a renewal asks for.
@@ -44,6 +45,11 @@ class LeaseEnd : Pinned {
   [[nodiscard]] Time report_loss_at() const noexcept { return report_loss_at_; }
   /// Returns how long the holder could rely on a renewal, counted from before its send.
   [[nodiscard]] milliseconds certain_renewal() const noexcept { return certain_renewal_; }
+  /// Returns the lease that a renewal must ask for at `now` to confirm certain_until(). This is the
+  /// inverse of minus_clock_drift().
+  [[nodiscard]] milliseconds remaining_lease(Time now) const noexcept {
+    return (time_until(certain_until(), now) + milliseconds{2}) * 100 / 99;
+  }
 
   /// Records that Redis has created the key with this `lease`, by a command that was not sent
   /// before `sent`. The key has a new id, so no earlier extension can affect it.
@@ -51,18 +57,19 @@ class LeaseEnd : Pinned {
     const auto certain = minus_clock_drift(lease);
     publish({after(sent, certain), certain});
   }
-  /// Records that an extension to `lease` is about to be sent, at `now` or later.
+  /// Records that a renewal to at least `lease` is about to be sent, at `now` or later. Its reply
+  /// proves no more than `lease`, because a new master may have missed an earlier, longer extension.
+  void on_renewal_sent(Time now, milliseconds lease) noexcept { prepare_outcomes(now, lease); }
+  /// Records that an extension to exactly `lease` is about to be sent, at `now` or later.
   void on_extension_sent(Time now, milliseconds lease) noexcept {
-    const auto certain = std::min(minus_clock_drift(lease), current_.shortest_in_doubt);
-    if_refused_ = current_;
-    if_confirmed_ = {after(now, certain), certain, current_.shortest_in_doubt};
+    prepare_outcomes(now, lease);
     auto in_doubt = if_confirmed_.until < if_refused_.until ? if_confirmed_ : if_refused_;
-    in_doubt.shortest_in_doubt = certain;
+    in_doubt.shortest_in_doubt = if_confirmed_.lease;
     publish(in_doubt);
   }
-  /// Records that Redis has run the latest extension.
+  /// Records that Redis has run the latest extension or renewal.
   void on_confirmed() noexcept { publish(if_confirmed_); }
-  /// Records that Redis has replied to the latest extension without running it.
+  /// Records that Redis has replied to the latest extension or renewal without running it.
   void on_refused() noexcept { publish(if_refused_); }
   /// Copies the time of `key`. A QuorumLock follows the key that completes its majority. The call
   /// must not run concurrently with a change of `key`.
@@ -85,6 +92,11 @@ class LeaseEnd : Pinned {
     return lease - std::min(lease / 100 + milliseconds{2}, lease / 2);
   }
 
+  void prepare_outcomes(Time sent, milliseconds lease) noexcept {
+    const auto certain = std::min(minus_clock_drift(lease), current_.shortest_in_doubt);
+    if_refused_ = current_;
+    if_confirmed_ = {after(sent, certain), certain, current_.shortest_in_doubt};
+  }
   void publish(const Guarantee& guarantee) noexcept {
     current_ = guarantee;
     // Renewals are timed by the full lease. So the warning must not grow with a longer extension,

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <memory>
 #include <utility>
 
@@ -65,16 +66,17 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
     return {Step::Action::done};
   }
 
-  /// Builds an extension to the full lease for each lease that has no result yet, and returns the
-  /// step `exchange`.
+  /// Builds a renewal for each lease that has no result yet, and returns the step `exchange`.
   [[nodiscard]] Step begin(Connection&) override {
     commands_.clear();
     const auto now = Time::clock::now();
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;
-      lease->end.on_extension_sent(now, lease->requested_duration);
-      const auto expire = std::to_string(lease->requested_duration.count());
-      add_call(commands_, extend_call(*lease->keys, lease->id, expire));
+      // After a failover, this restores a long extend() that the new master may have missed.
+      const auto duration = std::max(lease->requested_duration, lease->end.remaining_lease(now));
+      lease->end.on_renewal_sent(now, duration);
+      const auto expire = std::to_string(duration.count());
+      add_call(commands_, extend_call(*lease->keys, lease->id, expire, Extension::renewal));
     }
     return {Step::Action::exchange};
   }

@@ -108,12 +108,21 @@ inline void add_silent_release(Commands& commands, const Keys& keys, std::string
   }
 }
 
+/// What an extension does to a lease that is longer than the requested one.
+enum class Extension : unsigned char {
+  exact,   // shortens it
+  renewal  // leaves it as it is
+};
+
 /// Returns the script call that sets the lease to `expire` milliseconds from now, provided that
 /// `id` holds the lock. If `expire` is empty, the lease of a Lock never expires. For a read lock or
 /// a permit, `expire` must not be empty.
 [[nodiscard]] inline ScriptCall extend_call(const Keys& keys, std::string_view id,
-                                            std::string_view expire) {
-  return {keys.uses_sorted_set() ? &set_extend_script : &extend_script, {keys.lock}, {id, expire}};
+                                            std::string_view expire,
+                                            Extension kind = Extension::exact) {
+  return {keys.uses_sorted_set() ? &set_extend_script : &extend_script,
+          {keys.lock},
+          {id, expire, kind == Extension::renewal ? "renew" : ""}};
 }
 
 /// Returns whether `reply` proves that an extension of `keys` has not changed the lease. An unknown

@@ -107,7 +107,7 @@ class QuorumKeeper final : public Loop::Job {
     for (const auto& each : leases) {
       const auto lease = std::static_pointer_cast<QuorumLease>(each);
       if (lease->quorum.phase() != QuorumState::Phase::held) continue;
-      lease->quorum.start_extension(lease->requested_duration, now);
+      lease->quorum.start_extension(lease->requested_duration, now, Extension::renewal);
       activate_lease(lease);
     }
   }

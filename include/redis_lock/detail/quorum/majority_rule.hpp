@@ -124,8 +124,12 @@ class MajorityRule {
     key.id_ = request.id;
     key.pending_write_ = request.kind;
     key.requested_lease_ = request.lease;
-    if (request.kind == Kind::extend)
+    if (request.kind != Kind::extend) return;
+    if (request.extension == Extension::renewal) {
+      key.lease_end_.on_renewal_sent(request.sent_at, request.lease);
+    } else {
       key.lease_end_.on_extension_sent(request.sent_at, request.lease);
+    }
   }
   /// Applies a reply that was received at `now`. `has_found_key` is true if the request has created
   /// the key, or has found it with its id. Returns false, and does nothing, if the reply is no
@@ -158,7 +162,7 @@ class MajorityRule {
     if (key.pending_write_ == Kind::extend) key.lease_end_.on_refused();
     key.pending_write_ = Kind::none;
   }
-  /// Records that the pending request will get no reply. An extension then stays in doubt.
+  /// Records that the pending request will get no reply. An exact extension then stays in doubt.
   void on_unanswered(std::size_t node) noexcept { keys_[node].pending_write_ = Kind::none; }
 
  private:

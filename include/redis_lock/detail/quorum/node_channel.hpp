@@ -342,8 +342,10 @@ class NodeChannel {
     } else if (pending.request.kind == Kind::extend) {
       pending.kind = RequestKind::extend;
       const auto expire = std::to_string(pending.request.lease.count());
-      add_call(commands_, extend_call(*pending.lease->keys, pending.request.id, expire),
-               SendScript::as_text);
+      add_call(
+          commands_,
+          extend_call(*pending.lease->keys, pending.request.id, expire, pending.request.extension),
+          SendScript::as_text);
     } else {
       pending.kind = pending.request.reads_holder ? RequestKind::query_holder : RequestKind::vote;
       if (pending.request.kind == Kind::blpop_then_set) add_blpop(pending);

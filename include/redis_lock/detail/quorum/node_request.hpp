@@ -72,7 +72,8 @@ struct NodeRequest {
   milliseconds blpop_timeout{};
   /// Whether a GET and a PTTL follow the SET, to identify the holder if the SET fails.
   bool reads_holder = true;
-  bool wakes_next_waiter = true;  // false for a release that must not wake the next waiter
+  bool wakes_next_waiter = true;           // false for a release that must not wake the next waiter
+  Extension extension = Extension::exact;  // whether Kind::extend may shorten the lease
 };
 
 /// The parsed reply to a NodeRequest.

@@ -74,8 +74,9 @@ class QuorumState : Pinned {
     phase_ = Phase::idle;
   }
   /// Starts to set the lease on each node to `lease`. See majority_result() for the result.
-  void start_extension(milliseconds lease, Time now) {
+  void start_extension(milliseconds lease, Time now, Extension kind = Extension::exact) {
     extension_lease_ = lease;
+    extension_kind_ = kind;
     operation_began_at_ = now;
     requested_lease_end_ = after(now, lease);
     for (auto& node : nodes_) node.retry_at = std::min(node.retry_at, now);
@@ -329,12 +330,23 @@ class QuorumState : Pinned {
     const bool is_held = phase_ == Phase::held;
     const auto lease = is_held ? lease_to_request_while_held(nodes_[i], now) : lease_;
     const bool reads_holder = is_held || waiter_.was_contended();
-    if (key.exists()) return {Kind::extend, key.id(), now, lease, {}, reads_holder};
+    if (key.exists()) {
+      NodeRequest request{Kind::extend, key.id(), now, lease};
+      request.extension = extension_for(key, lease);
+      return request;
+    }
     auto set_id = id_.id_for_next_set(key.id());
     if (!waiter_.is_blpop_due(i))
       return {Kind::set, std::move(set_id), now, lease, {}, reads_holder};
     const auto timeout = waiter_.blpop_timeout(now);
     return {Kind::blpop_then_set, std::move(set_id), now, timing::claim, timeout, reads_holder};
+  }
+  /// An exact extension that gets no reply caps all later ones. So only extend() sends one, and a
+  /// waiter whose `lease` is shorter than its claim.
+  [[nodiscard]] Extension extension_for(const NodeKey& key, milliseconds lease) const {
+    if (key.is_claim() && lease < timing::claim) return Extension::exact;
+    return phase_ == Phase::held && key.confirmed_at() < operation_began_at_ ? extension_kind_
+                                                                             : Extension::renewal;
   }
   /// Stops waiting for the reply to the pending request of node `i`, which may have run or may
   /// still run. A SET is undone by releasing its id.
@@ -398,6 +410,7 @@ class QuorumState : Pinned {
   Time requested_lease_end_ = Time::min();
   Time auto_renewal_end_ = Time::min();
   milliseconds extension_lease_{};    // the lease of the latest start_extension()
+  Extension extension_kind_{};        // the kind of the latest start_extension()
   bool releases_everywhere_ = false;  // see release_everywhere_if_stalled()
 };
 
