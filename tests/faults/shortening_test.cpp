@@ -107,6 +107,15 @@ TEST_P(AutomaticRenewal, ThatRunsLateDoesNotShortenALongExtension) {
   });
 }
 
+TEST_P(AutomaticRenewal, KeepsAKeyWithoutExpiry) {
+  while_held(renewed_for(3s), [&](auto& lock) {
+    servers.command("PERSIST", servers.key());
+    const auto before = lock.expires_at();
+    EXPECT_TRUE(eventually([&] { return lock.expires_at() > before + 500ms; }));
+    EXPECT_TRUE(lock.owns_lock());
+  });
+}
+
 using ShortenedLease = OnOwnServer;
 
 TEST_F(ShortenedLease, IsNotInDoubtBecauseAnIdleConnectionWasClosed) {

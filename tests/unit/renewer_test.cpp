@@ -132,6 +132,15 @@ TEST(FailedRenewal, ThatWasCutOffKeepsTheEarlierReason) {
       << "not what the end of the lease cut";
 }
 
+TEST(Renewal, ThatPostponesNothingIsFollowedByAPause) {
+  int count = 0;
+  (void)renew_until_lost([&](Lease& renewed, Time /*deadline*/) {
+    ++count;
+    renewed.latest_renewal.result = ScriptResult::ok;
+  });
+  EXPECT_LE(count, 21) << "the pause is a twentieth of the lease";
+}
+
 TEST(LateRenewal, IsALoss) {
   int count = 0;
   (void)renew_until_lost([&](Lease& renewed, Time /*deadline*/) {

@@ -57,8 +57,10 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
     auto reply = replies.begin();
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;
-      lease->on_extension_reply(*reply);
       lease->latest_renewal = renewal_of(*reply);
+      // A key without expiry, for example after a PERSIST, outlasts the requested lease too.
+      const auto& result = lease->latest_renewal.result;
+      if (result && !is_lost(*result)) lease->confirm_extension();
       if (is_transient_error(*reply)) refusal = &*reply;
       ++reply;
     }
