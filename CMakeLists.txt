@@ -29,7 +29,7 @@ else()
   set(build_command OFF)
 endif()
 set(REDIS_LOCK_BUILD_COMMAND ${build_command} CACHE STRING
-  "Build the program redis-lock: ON, OFF, or AUTO (if CLI11 and nlohmann-json are found)")
+  "Build the program redis-lock: ON, OFF, or AUTO (on Linux, if CLI11 and nlohmann-json are found)")
 option(REDIS_LOCK_INSTALL "Generate the install rules" ${PROJECT_IS_TOP_LEVEL})
 set(REDIS_LOCK_HIREDIS_VERSION 0.14 CACHE STRING "The oldest hiredis to accept")
 

@@ -21,6 +21,8 @@
 
 #include "redis_url.hpp"
 
+extern char** environ;  // <unistd.h> does not declare it on macOS and FreeBSD
+
 // The command line of the child processes. A real program would run a clean-up command here.
 static char program[] = "sleep", argument[] = "30";
 static char* words[] = {program, argument, nullptr};

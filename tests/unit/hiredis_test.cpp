@@ -6,6 +6,7 @@
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>
 #include <redis_lock/detail/net/reply_wait.hpp>
+#include <redis_lock/detail/net/socket_connector.hpp>
 #include <redis_lock/reply.hpp>
 
 #include "replies.hpp"
@@ -22,6 +23,23 @@ TEST(Timeout, IsTheSameInTheFormOfTheSystemButADayAtMost) {
     EXPECT_EQ(system::to_milliseconds(system::to_timeout(time)), time);
   EXPECT_EQ(system::to_milliseconds(system::to_timeout(milliseconds::max())), 24h);
 }
+
+#ifdef __linux__
+TEST(TcpKeepAlive, ClosesASilentConnectionAfterHalfAMinute) {
+  auto& sockets = system::OpenSockets::of_this_copy();
+  const auto context = context_of(sockets.open(AF_INET), sockets, redis_lock::Endpoint{});
+  const auto option = [&](int level, int name) {
+    int value = 0;
+    socklen_t size = sizeof value;
+    EXPECT_EQ(::getsockopt(context->fd, level, name, &value, &size), 0);
+    return value;
+  };
+  EXPECT_EQ(option(SOL_SOCKET, SO_KEEPALIVE), 1);
+  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPIDLE), 15);
+  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPINTVL), 5);
+  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPCNT), 3);
+}
+#endif
 
 /// Its server is the other end of a socket pair.
 class OverHiredis : public ::testing::Test {

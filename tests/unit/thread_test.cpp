@@ -2,8 +2,10 @@
 #include <thread>
 
 #include <gtest/gtest.h>
+#include <pthread.h>
 #include <sched.h>
 #include <sys/resource.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <redis_lock/detail/base/thread.hpp>
@@ -28,9 +30,12 @@ cpu_set_t processors_of(pid_t thread) {
   return allowed;
 }
 
+/// Asks the kernel for the calling thread's policy. With musl, sched_getscheduler() always fails.
+int own_policy() { return static_cast<int>(::syscall(SYS_sched_getscheduler, 0)); }
+
 void set_policy(int policy) {
   const sched_param unused{};
-  ASSERT_EQ(::sched_setscheduler(0, policy, &unused), 0);
+  ASSERT_EQ(::pthread_setschedparam(::pthread_self(), policy, &unused), 0);
 }
 
 TEST(BackgroundThread, HasTheProcessorsAndPolicyOfTheMainThread) {
@@ -41,7 +46,7 @@ TEST(BackgroundThread, HasTheProcessorsAndPolicyOfTheMainThread) {
     set_policy(SCHED_BATCH);  // which any process may leave
     spawn_thread([&] {
       processors = processors_of(0);
-      policy = ::sched_getscheduler(0);
+      policy = own_policy();
     }).join();
     const auto own = processors_of(0);
     EXPECT_EQ(CPU_COUNT(&own), 1) << "its starter stays confined";
@@ -61,16 +66,16 @@ TEST(BackgroundThread, HasTheBestPriorityThatIsPermitted) {
   elsewhere([&] {
     stand_back();
     spawn_thread([&] {
-      policy = ::sched_getscheduler(0);
+      policy = own_policy();
       nice = ::getpriority(PRIO_PROCESS, 0);
     }).join();
   });
   elsewhere([&] {  // only a process with rights succeeds
     stand_back();
     const sched_param unused{};
-    static_cast<void>(::sched_setscheduler(0, SCHED_OTHER, &unused));
+    static_cast<void>(::pthread_setschedparam(::pthread_self(), SCHED_OTHER, &unused));
     static_cast<void>(::setpriority(PRIO_PROCESS, 0, main_nice));
-    best_policy = ::sched_getscheduler(0);
+    best_policy = own_policy();
     best_nice = ::getpriority(PRIO_PROCESS, 0);
   });
   EXPECT_EQ(policy, best_policy);

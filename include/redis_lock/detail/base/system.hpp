@@ -152,7 +152,7 @@ namespace redis_lock::detail::system {
 
 /// Returns the time since a fixed instant before the program started, including time during which
 /// the machine was suspended. Linux has CLOCK_BOOTTIME for this. On Windows and macOS,
-/// std::chrono::steady_clock includes suspensions.
+/// std::chrono::steady_clock includes suspensions. On other systems, it may not.
 [[nodiscard]] inline std::chrono::nanoseconds uptime() noexcept {
 #ifdef __linux__
   timespec now{};
@@ -172,7 +172,8 @@ inline void reset_thread_scheduling() noexcept {
   if (::sched_getaffinity(main_thread, sizeof allowed, &allowed) == 0)
     (void)::sched_setaffinity(0, sizeof allowed, &allowed);
   const sched_param unused{};
-  (void)::sched_setscheduler(0, SCHED_OTHER, &unused);
+  // With musl, sched_setscheduler() always fails.
+  (void)::pthread_setschedparam(::pthread_self(), SCHED_OTHER, &unused);
   const auto nice = ::getpriority(PRIO_PROCESS, static_cast<id_t>(main_thread));
   if (nice < ::getpriority(PRIO_PROCESS, 0)) (void)::setpriority(PRIO_PROCESS, 0, nice);
 #endif

@@ -114,14 +114,27 @@ using Socket = int;
 inline constexpr Socket no_socket = -1;
 #ifdef MSG_NOSIGNAL
 inline constexpr int no_signal = MSG_NOSIGNAL;
-#else  // before macOS 14: see open_socket()
+#else  // before macOS 14: see disable_sigpipe()
 inline constexpr int no_signal = 0;
 #endif
 inline constexpr int no_wait = MSG_DONTWAIT;
+#ifdef __APPLE__  // send() ignores MSG_DONTWAIT there, so one frozen server would stall the I/O loop
+inline constexpr bool uses_blocking_sockets = false;
+#else
 inline constexpr bool uses_blocking_sockets = true;
+#endif
 inline constexpr int timed_out = ETIMEDOUT;
 inline constexpr int shutdown_send = SHUT_WR, shutdown_both = SHUT_RDWR;
-using ::poll, ::recv, ::send;
+using ::recv, ::send;
+
+#ifdef __linux__
+using ::poll;
+#else
+/// Calls poll(2), whose count has only 32 bits on macOS and FreeBSD.
+inline int poll(pollfd* sockets, std::size_t count, int timeout) {
+  return ::poll(sockets, static_cast<nfds_t>(count), timeout);
+}
+#endif
 
 #endif
 
@@ -155,6 +168,18 @@ inline void initialize_sockets() noexcept {
 #endif
 }
 
+/// On macOS, stops writes to `socket` from raising SIGPIPE. A SigpipeBlock is not enough there,
+/// because any thread may get the signal. Returns false if the option cannot be set, as on a
+/// connection that was reset. On other systems, does nothing and returns true.
+inline bool disable_sigpipe([[maybe_unused]] Socket socket) noexcept {
+#ifdef __APPLE__
+  const int on = 1;
+  return ::setsockopt(socket, SOL_SOCKET, SO_NOSIGPIPE, &on, sizeof on) == 0;
+#else
+  return true;
+#endif
+}
+
 /// Opens a stream socket, or returns no_socket. As far as the system supports it, the socket is
 /// closed on exec(), does not have the number of a standard stream, and raises no SIGPIPE when
 /// written to with no_signal.
@@ -162,14 +187,13 @@ inline void initialize_sockets() noexcept {
 #if defined(_WIN32)
   return with_errno_on_failure(::WSASocketW(family, SOCK_STREAM, 0, nullptr, 0,
                                             WSA_FLAG_OVERLAPPED | WSA_FLAG_NO_HANDLE_INHERIT));
-#elif defined(SOCK_CLOEXEC)
+#elif defined(SOCK_CLOEXEC) && !defined(__APPLE__)
   return move_above_standard_streams(::socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
 #else  // macOS
   const Socket socket = move_above_standard_streams(::socket(family, SOCK_STREAM, 0));
-  const int on = 1;
   if (socket == no_socket) return socket;
   ::fcntl(socket, F_SETFD, FD_CLOEXEC);
-  ::setsockopt(socket, SOL_SOCKET, SO_NOSIGPIPE, &on, sizeof on);
+  disable_sigpipe(socket);
   return socket;
 #endif
 }
@@ -330,6 +354,19 @@ inline void set_blocking(Socket socket, bool is_blocking) noexcept {
 inline void disable_nagle(Socket socket) noexcept {
   const int on = 1;
   ::setsockopt(socket, IPPROTO_TCP, TCP_NODELAY, reinterpret_cast<const char*>(&on), sizeof on);
+}
+
+/// Makes TCP keepalive probe a connection that has been idle for `seconds`, and close it if the peer
+/// stays silent for as long again. hiredis sets these times with glibc, but leaves the system's
+/// default of two hours with musl and on FreeBSD.
+inline void set_keep_alive_times([[maybe_unused]] Socket socket,
+                                 [[maybe_unused]] int seconds) noexcept {
+#if defined(TCP_KEEPIDLE) && !defined(__GLIBC__) && !defined(_WIN32)
+  const int probes = 3, interval = seconds / probes;
+  ::setsockopt(socket, IPPROTO_TCP, TCP_KEEPIDLE, &seconds, sizeof seconds);
+  ::setsockopt(socket, IPPROTO_TCP, TCP_KEEPINTVL, &interval, sizeof interval);
+  ::setsockopt(socket, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
+#endif
 }
 
 /// Returns the result of a non-blocking connect: 0 on success, or an errno value.

@@ -252,15 +252,17 @@ class Resolver {
   if (system::uses_blocking_sockets) system::set_blocking(socket, true);
   const auto timeout = system::to_timeout(endpoint.command_timeout);
   system::set_timeouts(socket, {timeout, timeout});
-  const bool is_tcp = endpoint.unix_socket.empty();
-  if (is_tcp) system::disable_nagle(socket);
   Context context{::redisConnectFd(socket), ContextCloser{&sockets}};
   if (!context) {
     sockets.close(socket);
     throw std::bad_alloc{};
   }
   if (!system::uses_blocking_sockets) context->flags &= ~REDIS_BLOCK;
-  if (is_tcp) ::redisEnableKeepAlive(context.get());
+  if (endpoint.unix_socket.empty()) {
+    system::disable_nagle(socket);
+    system::set_keep_alive_times(socket, REDIS_KEEPALIVE_INTERVAL);
+    ::redisEnableKeepAlive(context.get());
+  }
   if (context->err)
     throw Failure{errc::connection_failed, context->errstr, Failure::Kind::transient};
   return context;
