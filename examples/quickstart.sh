@@ -18,15 +18,22 @@ fi
 have() { command -v "$1" >/dev/null 2>&1; }
 
 have_hiredis() {
-  { have pkg-config && pkg-config --exists hiredis; } || [ -e /usr/include/hiredis/hiredis.h ]
+  have pkg-config && pkg-config --exists hiredis && return
+  for prefix in /usr /usr/local "${HOMEBREW_PREFIX:-/opt/homebrew}"; do
+    if [ -e "$prefix/include/hiredis/hiredis.h" ]; then
+      export CMAKE_PREFIX_PATH="${CMAKE_PREFIX_PATH:+$CMAKE_PREFIX_PATH:}$prefix"
+      return
+    fi
+  done
+  return 1
 }
 
 missing=
-have "${CXX:-g++}" || missing="$missing g++"
+have "${CXX:-c++}" || have "${CXX:-g++}" || missing="$missing g++"
 have cmake || missing="$missing cmake"
 have ninja || have make || missing="$missing ninja-build"
 have_hiredis || missing="$missing libhiredis-dev"
-[ -n "${REDIS_URL-}" ] || have redis-server || missing="$missing redis-server"
+[ -n "${REDIS_URL-}" ] || have redis-server || have valkey-server || missing="$missing redis-server"
 
 if [ -n "$missing" ]; then
   echo "Missing:$missing"

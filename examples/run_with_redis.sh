@@ -25,8 +25,8 @@ trap 'exit 129' HUP
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-if ! command -v redis-server >/dev/null; then
-  echo "redis-server is not installed (Debian: apt-get install redis-server)" >&2
+if ! server_program=$(command -v redis-server || command -v valkey-server); then
+  echo "Neither redis-server nor valkey-server is installed (Debian: apt-get install redis-server)" >&2
   exit 1
 fi
 
@@ -43,7 +43,7 @@ count=0
 while [ "$count" -lt "${REDIS_SERVERS:-1}" ]; do
   count=$((count + 1))
   socket=$directory/redis-$count.sock
-  redis-server --port 0 --unixsocket "$socket" --dir "$directory" \
+  "$server_program" --port 0 --unixsocket "$socket" --dir "$directory" \
     --save '' --appendonly no "$@" >"$directory/redis-$count.log" 2>&1 &
   server=$!
   servers="$servers $server"
@@ -51,7 +51,7 @@ while [ "$count" -lt "${REDIS_SERVERS:-1}" ]; do
   until [ -S "$socket" ]; do
     tries=$((tries + 1))
     if [ "$tries" -gt 100 ] || ! kill -0 "$server" 2>/dev/null; then
-      echo "redis-server did not start:" >&2
+      echo "$server_program did not start:" >&2
       cat "$directory/redis-$count.log" >&2
       exit 1
     fi

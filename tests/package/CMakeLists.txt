@@ -128,6 +128,9 @@ set_tests_properties(package.hiredis PROPERTIES LABELS package TIMEOUT 1500 COST
 # A folder that cannot be written to.
 script(read_only ${redis_lock_SOURCE_DIR})
 
+# The quickstart with the tools of a system other than Debian.
+script(quickstart ${redis_lock_SOURCE_DIR})
+
 # Tools that only some tests need.
 script(tools_missing ${redis_lock_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR}/tools_missing ${as_here})
 

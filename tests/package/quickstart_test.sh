@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# examples/quickstart.sh runs on a machine that has c++ but not g++, valkey-server but not
+# redis-server, and neither pkg-config nor apt-get. A stand-in for cmake replaces the build.
+#   quickstart_test.sh <folder of the project>
+set -euo pipefail
+source "$(dirname "$0")/checks.sh"
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir -p "$work/tools" "$work/build/quickstart/examples"
+cp -R "$1/examples" "$work"
+
+for tool in cat dirname mkdir mktemp rm sleep; do ln -s "$(type -P "$tool")" "$work/tools/$tool"; done
+for tool in c++ make; do ln -s "$(type -P true)" "$work/tools/$tool"; done
+ln -s "$(type -P redis-server)" "$work/tools/valkey-server"
+printf '#!/bin/sh\ntest -e "$CMAKE_PREFIX_PATH/include/hiredis/hiredis.h"\n' >"$work/tools/cmake"
+printf '#!/bin/sh\ntest -S "${REDIS_URL#unix://}" && echo has a server\n' >"$work/build/quickstart/examples/quickstart"
+chmod +x "$work/tools/cmake" "$work/build/quickstart/examples/quickstart"
+
+said=$(env -i PATH="$work/tools" "$work/examples/quickstart.sh" 2>&1) || fail "$said"
+expect_words "$said" "has a server"
