@@ -16,9 +16,12 @@ function(redis_lock_example_test name target)
     ENVIRONMENT REDIS_NAMESPACE=staging)
 endfunction()
 
+add_custom_target(redis_lock_examples)  # builds all example programs
+
 function(redis_lock_program name cxx_standard)
   set(target redis_lock_example_${name})
   add_executable(${target} ${name}.cpp)
+  add_dependencies(redis_lock_examples ${target})
   set_target_properties(${target} PROPERTIES
     OUTPUT_NAME ${name} CXX_STANDARD ${cxx_standard} CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
   target_link_libraries(${target} PRIVATE ${redis_lock_compiled})

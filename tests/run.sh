@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds and runs the tests, and prints a summary:
 #   tests/run.sh                the stage quick: the tests of the library, in less than five minutes
-#   tests/run.sh all            all tests, as CI runs them: without the stages slow, valgrind and windows
+#   tests/run.sh all            all tests, as CI runs them: without the longer_stages below
 #   tests/run.sh asan valkey    only these stages
 # tests/README.md describes the stages. On Debian 12, the script first installs what is missing (as
 # root, or through sudo). The tests start their own servers, and do not use a running Redis service.
@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 # stage gcc includes the tests of quick.
 all_stages=(valkey pairwise tsan asan clang gcc)
 # These stages repeat tests of the others in another environment, and run only if they are named.
-longer_stages=(slow valgrind windows)
+longer_stages=(slow valgrind windows systems)
 source tests/support/install_missing.sh
 # What all stages but quick need, besides test_packages.
 tool_packages=(
@@ -58,11 +58,13 @@ only_quick=false
 needed_packages=("${test_packages[@]}")
 if [[ ${stages[*]} == quick ]]; then
   only_quick=true
+elif [[ ${stages[*]} == systems ]]; then
+  needed_packages+=(googletest dpkg-dev)  # to build GoogleTest and hiredis from source
 else
   needed_packages+=("${tool_packages[@]}")
 fi
 
-# The presets that the stages need, each once.
+# Prints the preset that a stage needs. "systems" is not a CMake preset, but is handled like one.
 preset_of() {
   case $1 in
     quick | valkey | slow | valgrind | pairwise) echo gcc ;;
@@ -76,6 +78,9 @@ for stage in "${stages[@]}"; do
 done
 if [[ " ${presets[*]} " == *" windows "* ]]; then
   needed_packages+=(g++-mingw-w64-x86-64-posix wine wine64 googletest)
+fi
+if [[ " ${presets[*]} " == *" clang "* ]]; then
+  needed_packages+=(g++-mingw-w64-x86-64-posix)  # for the test systems.windows_compiles
 fi
 
 # ThreadSanitizer of clang 14 and of g++ 12 cannot map its memory where the kernel randomises addresses
@@ -95,6 +100,10 @@ build() {
   case $preset in
     clang | asan) tests/fetch_hiredis_1.sh || return ;;
     windows) tests/windows/prepare.sh || return ;;
+    systems)
+      tests/systems/build.sh
+      return
+      ;;
   esac
   cmake --preset "$preset" -D REDIS_LOCK_ALL_TESTS=ON || return
   "${fixed_addresses[@]}" cmake --build --preset "$preset" || return
@@ -137,7 +146,7 @@ fail() {
 # Runs the tests of one stage, and adds their numbers. A script that does not end with ctest's summary is one test.
 run_stage() {
   local stage=$1 log=build/$1-tests.log run status=0 more_passed more_failed more_in_parts
-  local jobs=$waiting_jobs
+  local jobs=$waiting_jobs folder=build/$preset
   if [[ $stage == windows ]]; then jobs=$((jobs / 2)); fi  # one wine server handles all tests
   local options=("${in_parts[@]}" -j "$jobs")
   case $stage in
@@ -149,6 +158,7 @@ run_stage() {
       if ((${#stages[@]} > 1)); then run+=(--share 3); fi  # most pairs occur in many trials
       ;;
     windows) run=(tests/windows/run.sh "${options[@]}") ;;
+    systems) run=(tests/systems/run.sh -j "$jobs") folder=build/systems/musl/project ;;
     *) run=("${fixed_addresses[@]}" ctest --preset "$stage" "${options[@]}") ;;
   esac
   if [[ $stage == gcc && " ${stages[*]} " == *" valkey "* ]]; then
@@ -160,7 +170,7 @@ run_stage() {
   if read -r more_passed more_failed < <(test_counts "$log"); then
     # ctest counts a part of a program as one test: add the others that GoogleTest has counted in it.
     more_in_parts=$(awk '/^\[  PASSED  \]/ { sum += $4 - 1 } END { print sum + 0 }' \
-      "build/$preset/Testing/Temporary/LastTest.log")
+      "$folder/Testing/Temporary/LastTest.log")
     passed=$((passed + more_passed + more_in_parts))
     failed=$((failed + more_failed))
     ((status == 0)) || broken+=("$stage")

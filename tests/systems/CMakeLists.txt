@@ -1,0 +1,46 @@
+# Checks of the code for other systems that are cheap enough for CI. They need neither zig nor wine.
+# The stages systems and windows of tests/run.sh do more.
+set(headers ${CMAKE_CURRENT_SOURCE_DIR}/../../include)
+
+# Runs the code for macOS on Linux. That includes the code for FreeBSD: poll() instead of epoll, a
+# pipe instead of an eventfd, and steady_clock. Only two headers test for the system, so edited
+# copies of these come first on the include path. Linux has no SO_NOSIGPIPE; SO_BROADCAST, which has
+# no effect on a stream socket, stands in for it.
+set(copies ${CMAKE_CURRENT_BINARY_DIR}/as_macos)
+foreach(name IN ITEMS system system_socket)
+  set(header redis_lock/detail/base/${name}.hpp)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${headers}/${header})
+  file(READ ${headers}/${header} text)
+  string(REGEX REPLACE "__linux__|__GLIBC__" REDIS_LOCK_NEVER_DEFINED text "${text}")
+  string(REPLACE __APPLE__ __linux__ text "${text}")
+  string(REPLACE SO_NOSIGPIPE SO_BROADCAST text "${text}")
+  file(CONFIGURE OUTPUT ${copies}/${header} CONTENT "@text@" @ONLY)
+endforeach()
+
+set(REDIS_LOCK_TEST_LINK redis_lock::redis_lock)  # the compiled library has the code for Linux
+set(unit_tests ../unit/loop_test.cpp ../unit/sigpipe_test.cpp)
+set_source_files_properties(${unit_tests} PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
+redis_lock_test(redis_lock_as_macos_test FRAMEWORK gtest LABEL systems TIMEOUT 120 UNITY SHARES 2 SOURCES
+  macos_test.cpp
+  ../integration/async_test.cpp
+  ../integration/borrowed_test.cpp
+  ../integration/lock_test.cpp
+  ${unit_tests}
+)
+target_include_directories(redis_lock_as_macos_test BEFORE PRIVATE ${copies})
+
+# Compiles the whole library for Windows. hiredis gets a folder of its own, because the headers next
+# to it may be those of Linux.
+find_program(REDIS_LOCK_MINGW x86_64-w64-mingw32-g++-posix)
+mark_as_advanced(REDIS_LOCK_MINGW)
+if(REDIS_LOCK_MINGW AND hiredis_VERSION VERSION_GREATER_EQUAL 1.2)
+  set(for_windows ${CMAKE_CURRENT_BINARY_DIR}/for_windows)
+  file(COPY ${hiredis_INCLUDE_DIR}/hiredis/ DESTINATION ${for_windows}/hiredis)
+  add_test(NAME systems.windows_compiles
+    COMMAND ${REDIS_LOCK_MINGW} -std=c++20 -fsyntax-only ${redis_lock_warning_options}
+      -I ${headers} -isystem ${for_windows} ${CMAKE_CURRENT_SOURCE_DIR}/../compile/every_member.cpp)
+  set_tests_properties(systems.windows_compiles PROPERTIES LABELS systems TIMEOUT 600)
+else()
+  redis_lock_left_out("the compile test for Windows"
+    "hiredis 1.2 and mingw-w64 (Debian: g++-mingw-w64-x86-64-posix)")
+endif()

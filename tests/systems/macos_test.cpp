@@ -1,0 +1,78 @@
+// Tests of the code for macOS, which CMakeLists.txt selects on Linux.
+
+#include <cstddef>
+#include <deque>
+#include <string>
+
+#include <fcntl.h>
+#include <sys/socket.h>
+
+#include "integration/integration.hpp"
+#include "support/quorum.hpp"
+
+/// Replaces send() in this program with one that behaves as on macOS: it ignores MSG_DONTWAIT, and
+/// a Unix socket buffers only a few kilobytes.
+extern "C" ssize_t send(int socket, const void* bytes, std::size_t size, int flags) {
+  const int buffer_size = 8192;
+  ::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &buffer_size, sizeof buffer_size);
+  return ::sendto(socket, bytes, size, flags & ~MSG_DONTWAIT, nullptr, 0);
+}
+
+namespace redis_lock_test {
+namespace {
+
+/// Returns whether `socket` has the option that stands in for SO_NOSIGPIPE.
+bool has_sigpipe_disabled(int socket) {
+  int value = 0;
+  socklen_t size = sizeof value;
+  EXPECT_EQ(::getsockopt(socket, SOL_SOCKET, SO_BROADCAST, &value, &size), 0);
+  return value != 0;
+}
+
+TEST(AsMacos, HasNoEpoll) { EXPECT_FALSE(system::Epoll{}.is_open()); }
+
+TEST(AsMacos, OwnSocketHasSigpipeDisabledAndClosesOnExec) {
+  const Socket socket{system::open_socket(AF_UNIX)};
+  EXPECT_TRUE(has_sigpipe_disabled(socket.get()));
+  EXPECT_EQ(::fcntl(socket.get(), F_GETFD), FD_CLOEXEC);
+}
+
+TEST(AsMacos, QuorumLocksSurviveOneFrozenNode) {
+  QuorumServers servers{3};
+  const auto nodes = servers.clients("command_timeout=30s");
+  constexpr milliseconds lease{3000};
+  auto options = renewed_for(lease);
+  options.on_error = [](const Error&) {};
+  std::deque<QuorumLock> locks;
+  // With long names, one round of renewals is more than the frozen node's socket can buffer.
+  for (int i = 0; i < 100; ++i)
+    locks.emplace_back(nodes, std::string(500, 'n') + std::to_string(i), options).lock();
+  for (auto& lock : locks) lock.extend();  // makes a key count that was granted late
+
+  servers.server().pause();
+  std::this_thread::sleep_for(lease + lease / 2);
+  std::size_t kept = 0;
+  for (const auto& lock : locks) kept += lock.owns_lock() ? 1U : 0U;
+  servers.server().resume();
+  EXPECT_EQ(kept, locks.size());
+}
+
+TEST(AsMacos, SendToAFrozenServerTimesOutOnABorrowedContext) {
+  RedisServer server;
+  const auto context = connect_hiredis(server.endpoint());
+  Lock lock{context.get(), "job"};
+  lock.lock();
+  // The owner has a receive timeout, but no send timeout.
+  system::set_timeouts(context->fd, {system::to_timeout(200ms), system::to_timeout(0ms)});
+
+  server.pause();
+  auto error = std::async(std::launch::async, [&] {
+    return error_of([&] { lock.guarded_set("data", std::string(1 << 20, 'x')); });
+  });
+  EXPECT_EQ(error.wait_for(soon), std::future_status::ready);
+  server.resume();
+  EXPECT_EQ(error.get(), errc::timed_out);
+}
+
+}  // namespace
+}  // namespace redis_lock_test
