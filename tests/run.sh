@@ -176,8 +176,6 @@ run_stage() {
     ((status == 0)) || broken+=("$stage")
   elif ((status == 0)); then
     passed=$((passed + 1))
-  elif ((status == 77)); then
-    stage+=" (left out)"
   else
     fail "$stage"
   fi
