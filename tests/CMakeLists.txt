@@ -37,6 +37,13 @@ target_compile_options(redis_lock_warnings INTERFACE
 set(REDIS_LOCK_TEST_LINK redis_lock::redis_lock CACHE STRING
   "What the tests link: redis_lock::compiled for those with the definitions compiled once")
 
+# Users ship optimised code, so CI tests the library at -O2. The tests themselves would take too long
+# to compile at that level. The option comes after the flags of the build type, and so overrides them.
+option(REDIS_LOCK_TEST_OPTIMISED "Compile redis_lock::compiled with -O2" OFF)
+if(REDIS_LOCK_TEST_OPTIMISED)
+  target_compile_options(redis_lock_compiled PRIVATE -O2)
+endif()
+
 # The programs that tests/run.sh builds without an argument: see QUICK below.
 add_custom_target(redis_lock_quick_tests)
 

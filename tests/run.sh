@@ -93,7 +93,7 @@ fi
 build() {
   local preset=$1
   if $only_quick; then
-    cmake --preset gcc -D REDIS_LOCK_ALL_TESTS=OFF &&
+    cmake --preset gcc -D REDIS_LOCK_ALL_TESTS=OFF -D REDIS_LOCK_TEST_OPTIMISED=OFF &&
       cmake --build --preset gcc --target redis_lock_quick_tests
     return
   fi
