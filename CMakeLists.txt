@@ -1,6 +1,6 @@
 cmake_minimum_required(VERSION 3.22)
 
-# The version is written once, in version.hpp.
+# The version is defined only in version.hpp.
 file(STRINGS include/redis_lock/version.hpp version_lines REGEX "define REDIS_LOCK_VERSION_(MAJOR|MINOR|PATCH) ")
 foreach(part IN ITEMS MAJOR MINOR PATCH)
   string(REGEX REPLACE ".*REDIS_LOCK_VERSION_${part} ([0-9]+).*" "\\1" version_${part} "${version_lines}")
@@ -18,7 +18,7 @@ endif()
 
 option(REDIS_LOCK_BUILD_TESTS "Build the tests" ${PROJECT_IS_TOP_LEVEL})
 option(REDIS_LOCK_BUILD_EXAMPLES "Build the examples" ${PROJECT_IS_TOP_LEVEL})
-if(DEFINED BUILD_TESTING AND NOT BUILD_TESTING)  # CMake's own way to do without tests
+if(DEFINED BUILD_TESTING AND NOT BUILD_TESTING)  # CMake's standard switch for disabling tests
   set(REDIS_LOCK_BUILD_TESTS OFF)
 elseif(REDIS_LOCK_BUILD_TESTS OR REDIS_LOCK_BUILD_EXAMPLES)
   enable_testing()
@@ -33,12 +33,12 @@ set(REDIS_LOCK_BUILD_COMMAND ${build_command} CACHE STRING
 option(REDIS_LOCK_INSTALL "Generate the install rules" ${PROJECT_IS_TOP_LEVEL})
 set(REDIS_LOCK_HIREDIS_VERSION 0.14 CACHE STRING "The oldest hiredis to accept")
 
-# What we find is made visible to the whole build: a parent project that uses redis_lock through
-# add_subdirectory has to see the targets that redis_lock::redis_lock links.
+# Make the imported targets global. A parent project that adds redis_lock with add_subdirectory()
+# must see the targets that redis_lock::redis_lock links.
 list(APPEND CMAKE_MODULE_PATH "${PROJECT_SOURCE_DIR}/cmake")
 set(CMAKE_FIND_PACKAGE_TARGETS_GLOBAL ON)
 find_package(hiredis ${REDIS_LOCK_HIREDIS_VERSION} MODULE REQUIRED)
-if(EXISTS "${CMAKE_FIND_PACKAGE_REDIRECTS_DIR}/hiredis-config.cmake")  # FetchContent's, which was taken instead
+if(EXISTS "${CMAKE_FIND_PACKAGE_REDIRECTS_DIR}/hiredis-config.cmake")  # FetchContent bypassed our module
   include(Findhiredis)
 endif()
 find_package(Threads REQUIRED)
@@ -48,19 +48,20 @@ add_library(redis_lock::redis_lock ALIAS redis_lock)
 target_compile_features(redis_lock INTERFACE cxx_std_17)
 target_link_libraries(redis_lock INTERFACE hiredis::hiredis Threads::Threads)
 if(NOT PROJECT_IS_TOP_LEVEL)
-  set(as_system SYSTEM)  # as quiet in a project with other warnings as an installed copy
+  set(as_system SYSTEM)  # suppresses warnings in our headers, as for an installed copy
 endif()
 target_include_directories(redis_lock ${as_system} INTERFACE "$<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}/include>")
 
 target_link_libraries(redis_lock INTERFACE $<$<PLATFORM_ID:Windows>:ws2_32>)
 
-# Not in what is installed, which serves all processors: there it is looked for again.
+# libatomic is linked only in the build tree. The installed package serves every architecture, so it
+# repeats the check.
 include(cmake/atomic.cmake)
 target_link_libraries(redis_lock INTERFACE $<BUILD_INTERFACE:${redis_lock_atomic_library}>)
 
 include(cmake/tls.cmake)
 include(cmake/compiled.cmake)
-foreach(target IN ITEMS tls compiled compiled_tls)  # seen from as far as redis_lock::redis_lock
+foreach(target IN ITEMS tls compiled compiled_tls)  # make them global, like redis_lock::redis_lock
   if(TARGET redis_lock::${target})
     set_target_properties(redis_lock::${target} PROPERTIES IMPORTED_GLOBAL ON)
   endif()

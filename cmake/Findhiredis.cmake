@@ -1,14 +1,16 @@
 # Finds hiredis 0.14 or later and defines the imported target hiredis::hiredis, whose include
 # directory is the one that holds hiredis/hiredis.h. Sets hiredis_FOUND and hiredis_VERSION.
 #
-# hiredis >= 1.0 installs a CMake package of its own ("hiredis"), which is used where it is found. It is asked for
-# without a version: it declares SameMajorVersion, so that hiredis 1 would be refused to those who ask for 0.14 or later.
-# An inner find_package() without a version takes that of the outer one, unless these variables are unset.
-# Debian's libhiredis-dev has another one ("Hiredis"), which is broken in Debian 12 and defines no
-# such target: there the header and the library are looked up, with hints from pkg-config.
-# hiredis_ROOT and CMAKE_PREFIX_PATH say where to look first.
+# hiredis 1.0 and later install a CMake package named "hiredis", which this module prefers. The
+# module requests no version of that package: it declares SameMajorVersion, so hiredis 1 would
+# reject a request for 0.14. A nested find_package() inherits the version of the outer call, so the
+# variables that hold the version are unset during the call.
+#
+# Debian's libhiredis-dev has a different package, "Hiredis", which is broken in Debian 12 and does
+# not define the target. In that case, the module searches for the header and the library, with
+# hints from pkg-config. hiredis_ROOT and CMAKE_PREFIX_PATH say where to search first.
 
-if(TARGET hiredis AND NOT TARGET hiredis::hiredis)  # hiredis 1.0 as a part of the build
+if(TARGET hiredis AND NOT TARGET hiredis::hiredis)  # hiredis 1.0 is built with the project
   add_library(hiredis::hiredis ALIAS hiredis)
 endif()
 if(NOT TARGET hiredis::hiredis)
@@ -23,8 +25,8 @@ if(NOT TARGET hiredis::hiredis)
 endif()
 
 if(TARGET hiredis::hiredis)
-  # The headers of this hiredis, and never those of another: their structs differ. A variable of this scope, as the cache may
-  # name an earlier hiredis.
+  # Use the headers that belong to this target, because the structs differ between versions of
+  # hiredis. The result is a normal variable, because the cache may still name another hiredis.
   get_target_property(_hiredis_include_dirs hiredis::hiredis INTERFACE_INCLUDE_DIRECTORIES)
   string(REGEX REPLACE "\\$<BUILD_INTERFACE:([^>]*)>" "\\1" _hiredis_include_dirs "${_hiredis_include_dirs}")
   unset(hiredis_INCLUDE_DIR)
@@ -32,7 +34,7 @@ if(TARGET hiredis::hiredis)
     if(EXISTS "${_hiredis_dir}/hiredis/hiredis.h")
       set(hiredis_INCLUDE_DIR "${_hiredis_dir}")
       break()
-    elseif(EXISTS "${_hiredis_dir}/hiredis.h")  # its source folder, which may have any name
+    elseif(EXISTS "${_hiredis_dir}/hiredis.h")  # hiredis's source folder, which may have any name
       set(hiredis_INCLUDE_DIR "${CMAKE_CURRENT_BINARY_DIR}/hiredis_headers")
       file(MAKE_DIRECTORY "${hiredis_INCLUDE_DIR}")
       file(CREATE_LINK "${_hiredis_dir}" "${hiredis_INCLUDE_DIR}/hiredis" SYMBOLIC)
@@ -46,7 +48,7 @@ if(TARGET hiredis::hiredis)
     endif()
   endforeach()
   if(NOT hiredis_INCLUDE_DIR AND (NOT _hiredis_include_dirs OR _hiredis_include_dirs MATCHES "\\$<\\$<"))
-    find_path(hiredis_INCLUDE_DIR hiredis/hiredis.h)  # Conan's targets do not tell it before the build
+    find_path(hiredis_INCLUDE_DIR hiredis/hiredis.h)  # Conan's targets give the folder only at build time
   endif()
   set(hiredis_LIBRARY hiredis::hiredis)
 else()

@@ -1,5 +1,5 @@
-# Links libatomic where the processor has no instruction for an atomic of 8 bytes: armel, powerpc, mips.
-# Sets redis_lock_atomic_library to "atomic" there, and to "" elsewhere.
+# Sets redis_lock_atomic_library to "atomic" if 8-byte atomics need libatomic, as on armel, powerpc
+# and mips. Otherwise sets it to "".
 include(CheckCXXSourceCompiles)
 set(_redis_lock_atomics [[
   #include <atomic>

@@ -1,6 +1,7 @@
-# Defines redis_lock::tls, which is redis_lock::redis_lock with TLS, where tls.cmake has found what it needs; and the definitions
-# of the library, compiled once, with the flags of the project that links them: redis_lock::compiled and
-# redis_lock::compiled_tls. Link one of the four, the same in the whole program.
+# Defines three variants of redis_lock::redis_lock. redis_lock::tls adds TLS, and exists only if
+# tls.cmake has found its dependencies. redis_lock::compiled and redis_lock::compiled_tls compile
+# the library once, with the flags of the project that links them. All parts of a program must link
+# the same one of the four targets.
 
 if(NOT redis_lock_tls_missing AND NOT TARGET redis_lock::tls)
   add_library(redis_lock::tls INTERFACE IMPORTED)
@@ -14,7 +15,8 @@ function(_redis_lock_add_compiled name with_tls headers)
   if(NOT TARGET ${headers} OR TARGET redis_lock::${name})
     return()
   endif()
-  # One for all folders that call find_package(), unless they find different copies of redis_lock.
+  # All folders that call find_package() share one static library, unless they find different copies
+  # of redis_lock.
   set(library redis_lock_${name})
   if(TARGET ${library})
     get_target_property(copy ${library} REDIS_LOCK_COPY)
@@ -27,18 +29,20 @@ function(_redis_lock_add_compiled name with_tls headers)
     set(source "${CMAKE_CURRENT_BINARY_DIR}/redis_lock_src.cpp")
     file(CONFIGURE OUTPUT "${source}" CONTENT "#include <redis_lock/src.hpp>\n")
     add_library(${library} STATIC EXCLUDE_FROM_ALL "${source}")
-    # For shared libraries, too, and with the members that need C++20, if the compiler knows it. It has no modules to look for.
+    # The code is position-independent, so that shared libraries can link it. It is compiled as
+    # C++20 if possible, so that it includes the members that need C++20. It uses no modules.
     set_target_properties(${library} PROPERTIES POSITION_INDEPENDENT_CODE ON CXX_STANDARD 20 CXX_STANDARD_REQUIRED OFF
       CXX_SCAN_FOR_MODULES OFF REDIS_LOCK_COPY "${CMAKE_CURRENT_FUNCTION_LIST_DIR}")
-    # The project's tools are for its own files.
+    # Do not run the parent project's linters and code generators on our source file.
     set_target_properties(${library} PROPERTIES CXX_CLANG_TIDY "" CXX_CPPCHECK "" CXX_CPPLINT "" CXX_INCLUDE_WHAT_YOU_USE ""
       AUTOMOC OFF AUTOUIC OFF AUTORCC OFF EXPORT_COMPILE_COMMANDS OFF COMPILE_WARNING_AS_ERROR OFF)
     target_compile_definitions(${library} PUBLIC REDIS_LOCK_SEPARATE_COMPILATION)
     target_link_libraries(${library} PUBLIC ${headers})
   endif()
-  # What is imported needs no export of its own when a library that links it is exported.
+  # The target is imported, so that a library that links it can be exported without exporting it
+  # too.
   add_library(redis_lock::${name} INTERFACE IMPORTED)
-  # CMake refuses a program that links both kinds.
+  # The last two properties make CMake reject a program that links both compiled and compiled_tls.
   set_target_properties(redis_lock::${name} PROPERTIES
     INTERFACE_LINK_LIBRARIES ${library}
     INTERFACE_REDIS_LOCK_COMPILED_WITH_TLS ${with_tls}

@@ -1,5 +1,6 @@
-# cmake --install: the headers, a package for find_package(redis_lock) with its own Findhiredis, two for pkg-config, and the
-# definitions, compiled for the second of these. All of it is the component "dev"; the program redis-lock is the component "command".
+# The install rules of the component "dev": the headers, the CMake package with its Findhiredis, two
+# pkg-config files, and the static library for redis_lock_compiled.pc. The redis-lock command is the
+# separate component "command".
 include(GNUInstallDirs)
 
 set(package_dir "${CMAKE_INSTALL_DATADIR}/cmake/redis_lock")
@@ -10,23 +11,24 @@ install(DIRECTORY include/ DESTINATION "${CMAKE_INSTALL_INCLUDEDIR}"
 install(EXPORT redis_lock-targets NAMESPACE redis_lock:: DESTINATION "${package_dir}" COMPONENT dev)
 install(FILES ${package_files} DESTINATION "${package_dir}" COMPONENT dev)
 
-# For programs that use pkg-config, and for shared libraries, which keep its functions to themselves. CMake compiles the definitions
-# anew, with the flags of each project. Meson runs CMake on a subproject as if it were at the top.
+# The static library is for users of pkg-config; CMake projects compile the library with their own
+# flags. Its symbols are hidden, so that a shared library does not export them. Meson needs its own
+# check, because it configures a subproject as if that were the top-level project.
 if(PROJECT_IS_TOP_LEVEL AND NOT DEFINED MESON_PRELOAD_FILE)
   set_target_properties(redis_lock_compiled PROPERTIES EXCLUDE_FROM_ALL OFF CXX_VISIBILITY_PRESET hidden)
   install(TARGETS redis_lock_compiled ARCHIVE DESTINATION "${CMAKE_INSTALL_LIBDIR}" COMPONENT dev OPTIONAL)
   set(compiled_library "$<TARGET_FILE:redis_lock_compiled>")
 endif()
 
-# The files for pkg-config find the headers and the library from where they stand themselves: the tree can be moved, and a package be
-# unpacked anywhere.
+# The pkg-config files use paths relative to their own location, so that the installed tree can be
+# moved, and a package can be unpacked anywhere.
 set(pkgconfig_dir "${CMAKE_INSTALL_DATADIR}/pkgconfig")
 file(RELATIVE_PATH prefix_from_pc "/prefix/${pkgconfig_dir}" /prefix)
 string(REGEX REPLACE "/$" "" prefix_from_pc "${prefix_from_pc}")
 foreach(kind IN ITEMS include lib)
   string(TOUPPER ${kind} upper)
   set(${kind}dir_of_pc "\${prefix}")
-  cmake_path(APPEND ${kind}dir_of_pc "${CMAKE_INSTALL_${upper}DIR}")  # which may be absolute
+  cmake_path(APPEND ${kind}dir_of_pc "${CMAKE_INSTALL_${upper}DIR}")  # the folder may be absolute
   string(REPLACE " " "\\ " ${kind}dir_of_pc "${${kind}dir_of_pc}")
 endforeach()
 string(REGEX MATCH "^([0-9]+)\\.([0-9]+)" hiredis_of_pc "${hiredis_VERSION}")

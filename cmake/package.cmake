@@ -1,6 +1,6 @@
-# Makes the build folder a package for find_package(redis_lock), like an installed one. If redis_lock is a folder of another project,
-# CMake 3.24 and later find it from all parts of that project. Earlier ones find an installed copy, which uses the targets that
-# are there.
+# Lets find_package(redis_lock) use the build folder like an installed package. If redis_lock is a
+# subdirectory of another project, CMake 3.24 and later find the package from anywhere in that
+# project. Earlier versions find an installed copy, which then reuses the existing targets.
 set(package_files "")
 foreach(name IN ITEMS redis_lock-config Findhiredis atomic tls compiled)
   configure_file(cmake/${name}.cmake ${name}.cmake COPYONLY)
@@ -9,7 +9,7 @@ endforeach()
 configure_file(cmake/redis_lock-config-version.cmake.in redis_lock-config-version.cmake @ONLY)
 list(APPEND package_files "${PROJECT_BINARY_DIR}/redis_lock-config-version.cmake")
 get_target_property(hiredis_is_imported hiredis::hiredis IMPORTED)
-if(hiredis_is_imported OR REDIS_LOCK_INSTALL)  # otherwise it is a part of the build, which need not export it
+if(hiredis_is_imported OR REDIS_LOCK_INSTALL)  # a project that builds hiredis may not export it
   export(TARGETS redis_lock NAMESPACE redis_lock:: FILE redis_lock-targets.cmake)
 endif()
 

@@ -1,20 +1,20 @@
-# For find_package(redis_lock [COMPONENTS tls]). Defines no target unless it finds all that is needed: a project that can do
-# without redis_lock goes on as if it had not asked.
+# The entry point of find_package(redis_lock [COMPONENTS tls]). If a dependency is missing, it
+# defines no target, so that a project for which redis_lock is optional can continue without it.
 set(redis_lock_FOUND FALSE)
 set(redis_lock_NOT_FOUND_MESSAGE "")
 if(CMAKE_VERSION VERSION_LESS 3.22 OR NOT CMAKE_CXX_COMPILER_LOADED)
   set(redis_lock_NOT_FOUND_MESSAGE "redis_lock needs CMake 3.22 or later, and a project with the language CXX")
   return()
 endif()
-cmake_policy(VERSION 3.22)  # whatever the project has
+cmake_policy(VERSION 3.22)  # regardless of the caller's policies
 
 set(_redis_lock_quiet "")
 if(redis_lock_FIND_QUIETLY)
   set(_redis_lock_quiet QUIET)
 endif()
-list(PREPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_LIST_DIR}")  # Findhiredis: hiredis' own package is not usable everywhere
+list(PREPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_LIST_DIR}")  # for our Findhiredis.cmake
 find_package(hiredis 0.14 MODULE ${_redis_lock_quiet})
-if(EXISTS "${CMAKE_FIND_PACKAGE_REDIRECTS_DIR}/hiredis-config.cmake")  # FetchContent's, which was taken instead
+if(EXISTS "${CMAKE_FIND_PACKAGE_REDIRECTS_DIR}/hiredis-config.cmake")  # FetchContent bypassed our module
   include(Findhiredis)
 endif()
 list(POP_FRONT CMAKE_MODULE_PATH)
@@ -43,7 +43,7 @@ if(redis_lock_NOT_FOUND_MESSAGE)
   return()
 endif()
 
-# They are there if they were found before, or if redis_lock is a folder of this build.
+# The targets already exist after an earlier find_package(), or if redis_lock is part of this build.
 if(NOT TARGET redis_lock::redis_lock)
   include("${CMAKE_CURRENT_LIST_DIR}/redis_lock-targets.cmake")
   include("${CMAKE_CURRENT_LIST_DIR}/atomic.cmake")

@@ -1,7 +1,8 @@
-# Finds what redis_lock::tls needs for rediss:// URIs: OpenSSL, and hiredis 1.0 or later with its library hiredis_ssl, beside the
-# hiredis that is used. Sets redis_lock_tls_missing to what is missing, for messages.
+# Finds the dependencies of redis_lock::tls: OpenSSL, and the hiredis_ssl that belongs to the
+# hiredis in use, which must be 1.0 or later. Sets redis_lock_tls_missing to a text that names the
+# missing dependencies, or to "" if all were found.
 
-# If hiredis was found through its own package for CMake, hiredis_ssl has another one beside that.
+# If hiredis was found through its CMake package, the package of hiredis_ssl is in a sibling folder.
 if(NOT TARGET hiredis::hiredis_ssl AND hiredis_DIR)
   find_package(hiredis_ssl CONFIG QUIET PATHS "${hiredis_DIR}/../hiredis_ssl" NO_DEFAULT_PATH)
 endif()
@@ -10,7 +11,7 @@ if(TARGET hiredis::hiredis_ssl)
   set(hiredis_ssl_LIBRARY hiredis::hiredis_ssl)
 else()
   get_target_property(_redis_lock_is_imported hiredis::hiredis IMPORTED)
-  if(_redis_lock_is_imported)  # otherwise it is built along with the project, without hiredis_ssl
+  if(_redis_lock_is_imported)  # otherwise the project builds hiredis, without hiredis_ssl
     get_target_property(_redis_lock_hiredis_file hiredis::hiredis LOCATION)
     get_filename_component(_redis_lock_hiredis_folder "${_redis_lock_hiredis_file}" DIRECTORY)
     find_library(hiredis_ssl_LIBRARY hiredis_ssl HINTS "${_redis_lock_hiredis_folder}" NO_DEFAULT_PATH)

@@ -1,8 +1,8 @@
-# Every example says in its first comment what it prints. CTest runs it on a Redis of its own and
-# compares. The quickstart prints times, and checks its own outcome. All of them run in a namespace,
-# and Redis refuses every key outside it.
+# The first comment of each example shows its output. CTest runs the example on a private Redis, and
+# compares the output. The quickstart prints timings, so it checks its result itself. All examples
+# run in a namespace, and Redis refuses every key outside it.
 
-# With rediss:// URIs where there is what they need, as the program redis-lock.
+# Like the redis-lock command, the examples support rediss:// URIs if TLS is available.
 set(redis_lock_compiled redis_lock::compiled)
 if(TARGET redis_lock::compiled_tls)
   set(redis_lock_compiled redis_lock::compiled_tls)
@@ -85,7 +85,7 @@ endif()
 find_path(ASIO_INCLUDE_DIR asio.hpp)
 mark_as_advanced(ASIO_INCLUDE_DIR)
 set(asio_coroutines "")
-if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # whose coroutines Asio 1.22 does not recognise
+if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # Asio 1.22 does not detect clang's coroutines
   set(asio_coroutines ASIO_HAS_CO_AWAIT ASIO_HAS_STD_COROUTINE)
 endif()
 if(ASIO_INCLUDE_DIR)
@@ -95,8 +95,9 @@ else()
   message(STATUS "The example asio_service is not built: Asio was not found (Debian: libasio-dev)")
 endif()
 
-# The exporter for Prometheus serves HTTP by cpp-httplib, which comes without a sanitizer. It prints its port,
-# another one in each run: one test gives it no jobs, and in the other a script gives it some and scrapes it.
+# The Prometheus exporter uses cpp-httplib, which is not built with a sanitizer. Its output cannot
+# be compared, because it includes a port that changes with each run. So one test runs the exporter
+# without jobs, and another gives it jobs and scrapes its metrics.
 find_package(httplib CONFIG QUIET)
 if(NOT TARGET httplib::httplib)
   find_package(PkgConfig QUIET)

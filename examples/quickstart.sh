@@ -1,8 +1,8 @@
 #!/bin/sh
-# The one command for a newcomer: installs what is missing (Debian), builds the quickstart in
-# build/quickstart and runs it, on a redis-server of its own that listens on a Unix socket only,
-# or on $REDIS_URL if that is set. Safe to run again, from any directory. If this folder cannot be
-# written to, it builds in the user's cache.
+# Builds and runs the quickstart example. On Debian, it first installs any missing packages. The
+# example uses $REDIS_URL if that is set, and otherwise a private Redis or Valkey on a Unix socket.
+# The build goes into build/quickstart, or into the user's cache if the project is read-only. You
+# can run the script repeatedly, and from any directory.
 set -eu
 
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -50,7 +50,7 @@ if [ -n "$missing" ]; then
   fi
   echo "Installing:$missing"
   $as_root apt-get -qq update
-  # shellcheck disable=SC2086 # several words are meant
+  # shellcheck disable=SC2086 # word splitting is intended
   $as_root DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends $missing >/dev/null
   case $missing in
     *redis-server*) echo "(A Redis service that the package redis-server may have started is not used.)" ;;
@@ -58,7 +58,7 @@ if [ -n "$missing" ]; then
 fi
 
 echo "Building in $build"
-# A cache that was made elsewhere (a moved or copied folder) would stop CMake.
+# CMake rejects its cache if the project has been moved or copied.
 if [ -e "$build/CMakeCache.txt" ] && ! grep -qxF "CMAKE_HOME_DIRECTORY:INTERNAL=$root" "$build/CMakeCache.txt"; then
   rm -rf "$build"
 fi
@@ -67,7 +67,7 @@ if ! [ -e "$build/CMakeCache.txt" ] && have ninja; then
 else
   set --
 fi
-mkdir -p "$build"  # removed above, if it was made elsewhere
+mkdir -p "$build"  # it may have been removed above
 {
   cmake -S "$root" -B "$build" "$@" \
     -DREDIS_LOCK_BUILD_TESTS=OFF -DREDIS_LOCK_BUILD_EXAMPLES=ON &&

@@ -1,9 +1,10 @@
 #!/bin/sh
-# Runs a program against a Redis of its own: a private redis-server behind a temporary Unix socket,
-# given to the program as REDIS_URL and stopped afterwards. Exit status: the program's own.
-# With REDIS_SERVERS=n there are n of them, which stand in REDIS_URLS, with spaces between.
-# With REDIS_NAMESPACE=name the URIs have that namespace, and Redis refuses all keys outside it.
-# With SOURCE, compares what the program prints with what its source says it prints.
+# Runs a program against a private Redis or Valkey on a temporary Unix socket, and stops the server
+# afterwards. The program gets the URI in REDIS_URL. The script exits with the program's status.
+#
+# REDIS_SERVERS=n starts n servers, whose URIs are in REDIS_URLS, separated by spaces.
+# REDIS_NAMESPACE=name adds that namespace to the URIs, and makes Redis refuse all keys outside it.
+# If SOURCE is given, the program's output must match the output shown in that file's first comment.
 #
 #   run_with_redis.sh PROGRAM [SOURCE]
 set -eu
@@ -73,7 +74,7 @@ if [ "$status" -ne 0 ]; then
   echo "exit status $status" >&2
   exit "$status"
 fi
-# The lines of the first comment that stand under "Prints:".
+# The expected output follows "Prints:" in the first comment.
 sed -n '/^$/q; /^\/\/ Prints:$/,$ s,^//   ,,p' "$source" >"$directory/expected"
 if ! [ -s "$directory/expected" ]; then
   echo "$source does not say what it prints" >&2

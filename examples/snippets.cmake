@@ -1,10 +1,11 @@
-# Compiles every C++ snippet of the README and of docs/, those between ```cpp and ```, so that they do
-# not say what is not so. (The C++ of other libraries stands between ```c++ and ```, and is left alone.)
+# Compiles every ```cpp block of the README and of docs/, so that the snippets stay correct. Blocks
+# marked ```c++ show other libraries, and are not compiled.
 #
-# A snippet with a main() is a program. Any other is the inside of a function, which has a Client named
-# `client`, and may call the functions below; all of these are compiled as one file, as most of the
-# compiler's time goes into the headers; those that begin with "// C++20" as another, in that standard. The compiler
-# reports mistakes with the line of the document. Those with Asio are left out where it is missing.
+# A snippet with a main() is a program. Any other snippet becomes the body of a function, which has
+# a Client named `client` and may call the functions declared below. These snippets share one file,
+# because most of the compile time goes into the headers. Snippets that begin with "// C++20" share
+# a second file. Compiler errors point to the line in the document. Snippets that use Asio are left
+# out if Asio is missing.
 #
 # Snippets with a guarded write name keys of their own, so they are also run, in a namespace like the
 # examples. They form a third file, in C++17. They must use `client`, and none of the functions below.
@@ -49,7 +50,7 @@ foreach(document IN LISTS documents)
       file(CONFIGURE OUTPUT ${program} CONTENT "${place}${snippet}" @ONLY)  # leaves an unchanged file alone
       list(APPEND programs ${program})
     else()
-      # A snippet may name what it needs; inside a function there is no place for that.
+      # Move the snippet's includes to the top of the file, because a function cannot contain them.
       string(REGEX MATCHALL "#include [^\n]*\n" own_includes "${snippet}")
       string(REPLACE ";" "" own_includes "${own_includes}")
       string(APPEND includes "${own_includes}")
@@ -109,7 +110,7 @@ ${uses_${group}}}
   if(TARGET redis_lock_warnings)
     target_link_libraries(redis_lock_snippets_${group} PRIVATE redis_lock_warnings)
   endif()
-  # A snippet may have a client of its own, show what it is given without using it, and end with the lock held.
+  # A snippet may declare its own client, leave variables unused, and end with the lock held.
   set_source_files_properties(${fragments} PROPERTIES COMPILE_OPTIONS "-Wno-shadow;-Wno-unused-variable;-Wno-thread-safety-analysis")
 endforeach()
 target_sources(redis_lock_snippets_17 PRIVATE ${programs})

@@ -1,4 +1,4 @@
-# The tests, as a part of the project or on their own against an installed package:
+# The tests. They are built as part of the project, or separately against an installed package:
 #   cmake -S tests -B build/installed -D CMAKE_PREFIX_PATH=<prefix>
 cmake_minimum_required(VERSION 3.22)
 
@@ -8,7 +8,8 @@ if(CMAKE_CURRENT_SOURCE_DIR STREQUAL CMAKE_SOURCE_DIR)
   enable_testing()
 endif()
 
-# Tests whose tools are missing are left out with a message, unless all are asked for, as by tests/run.sh all.
+# A test whose tools are missing is left out with a message. With REDIS_LOCK_ALL_TESTS, which
+# `tests/run.sh all` sets, a missing tool is an error instead.
 option(REDIS_LOCK_ALL_TESTS "Fail if a tool is missing that some of the tests need" OFF)
 function(redis_lock_left_out what needed)
   if(REDIS_LOCK_ALL_TESTS)
@@ -35,7 +36,7 @@ target_compile_options(redis_lock_warnings INTERFACE
   ${redis_lock_warning_options} $<$<CXX_COMPILER_ID:Clang>:-Wthread-safety>)
 
 set(REDIS_LOCK_TEST_LINK redis_lock::redis_lock CACHE STRING
-  "What the tests link: redis_lock::compiled for those with the definitions compiled once")
+  "The form of the library that the tests link, such as redis_lock::compiled")
 
 # Users ship optimised code, so CI tests the library at -O2. The tests themselves would take too long
 # to compile at that level. The option comes after the flags of the build type, and so overrides them.
@@ -126,7 +127,7 @@ function(redis_lock_test target)
     endif()
     catch_discover_tests(${target} TEST_PREFIX ${arg_LABEL}. PROPERTIES ${properties})
     add_test(NAME ${arg_LABEL}.part_of_${target} CONFIGURATIONS Parts COMMAND ${target})
-    # It cannot be split into shares, so it starts early.
+    # A Catch2 program cannot be split into shares, so its COST makes it start early.
     set_tests_properties(${arg_LABEL}.part_of_${target} PROPERTIES LABELS "${part_labels}" TIMEOUT 600 COST 20)
   elseif(arg_FRAMEWORK STREQUAL "plain")
     add_test(NAME ${arg_LABEL}.${target} COMMAND ${target})
@@ -136,7 +137,8 @@ function(redis_lock_test target)
   endif()
 endfunction()
 
-# What tells nothing new with each compiler and sanitizer is there with one or two of them.
+# Many tests would find nothing new with each further compiler or sanitizer. These two variables
+# restrict such tests to one or two builds.
 set(is_sanitized FALSE)
 if(CMAKE_CXX_FLAGS MATCHES "sanitize")
   set(is_sanitized TRUE)
@@ -176,7 +178,7 @@ if(is_gcc)
   add_subdirectory(model)
   add_subdirectory(benchmark)
   add_subdirectory(recipes)
-  if(TARGET redis_lock)  # not when the package under test is an installed one
+  if(TARGET redis_lock)  # false if an installed package is being tested
     add_subdirectory(package)
     add_subdirectory(docs)
   endif()

@@ -2,10 +2,12 @@
 # Builds the unit tests for other architectures, and runs them under an emulator:
 #   tests/architectures.sh              all of: arm64 armhf s390x
 #   tests/architectures.sh s390x        these only
-# armhf has 32 bits, s390x is big-endian, and on all three char is unsigned. Two examples take locks on a native
-# redis-server. At the end the script prints a table, which tests/README.md sums up.
-# By hand, on Debian 12: it takes some three minutes for each architecture. It installs the compilers and the emulator.
-# It unpacks the libraries under build/architectures/, so that dpkg needs no foreign architecture.
+# armhf has 32 bits, s390x is big-endian, and char is unsigned on all three. Two examples also run
+# against a native redis-server. The script ends with a table, which tests/README.md summarises.
+#
+# Run it manually on Debian 12. Each architecture takes about three minutes. The script installs the
+# compilers and the emulator. It unpacks the libraries under build/architectures/, so that dpkg
+# needs no foreign architecture.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -30,7 +32,7 @@ build() {
   logged build cmake --build "$folder/build" --target redis_lock_unit_test "${examples[@]/#/redis_lock_example_}"
 }
 
-# take_locks <example>: runs it on a redis-server of its own, and compares what it prints.
+# take_locks <example>: runs the example on a private redis-server, and checks its output.
 take_locks() {
   printf '#!/bin/sh\nexec %s "%s"\n' "${emulator[*]}" "$folder/build/examples/$1" >"$folder/$1"
   chmod +x "$folder/$1"

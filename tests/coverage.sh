@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Measures what the unit, integration, fault and conformance tests run of include/:
+# Measures how much of include/ the unit, integration, fault and conformance tests cover:
 #   tests/coverage.sh          builds them without optimisation in build/coverage, runs them, and reports
-# Fails where a test fails, and below 95 % of the lines. Branches are reported only, and only those of lines
-# that decide something: the compiler adds branches for exceptions, to clean up, to nearly every call.
-# The report line by line is build/coverage/report/index.html.
+# The script fails if a test fails, or if line coverage is below 95 %. Branch coverage is only
+# reported. It counts only lines with a condition, because the compiler adds branches for exceptions
+# to nearly every call. The detailed report is build/coverage/report/index.html.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Looks at the form of all C++ files (clang-format) and for mistakes in all headers (clang-tidy):
-#   tests/lint.sh          says what is wrong, changes nothing
-#   tests/lint.sh --fix    corrects the form
-# Needs no build. On Debian 12 it installs what is missing first (as root, or through sudo). What clang-tidy
-# looks for, and what it leaves alone for which reason: .clang-tidy.
-# Other versions of both programs want another form, and find other mistakes. If there is not this one, the script says
-# so, and exits with status 77: CTest then counts the test as skipped.
+# Checks the format of all C++ files with clang-format, and all headers with clang-tidy:
+#   tests/lint.sh          reports problems, and changes nothing
+#   tests/lint.sh --fix    corrects the format
+# The script needs no build. On Debian 12, it first installs missing packages (as root, or through
+# sudo). .clang-tidy lists the checks, and explains why some are disabled.
+#
+# The results depend on the version of the tools. If the expected version is missing, the script
+# says so and exits with status 77, which CTest reports as skipped.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -13,7 +14,7 @@ version=14  # Debian 12
 source tests/support/install_missing.sh
 install_missing clang-format clang-tidy libhiredis-dev libasio-dev
 
-# of_version <program>: prints how the program of this version is called.
+# of_version <program>: prints the command that runs the expected version of the program.
 of_version() {
   local name
   for name in "$1-$version" "$1"; do
@@ -39,9 +40,9 @@ heading "clang-format"
 find include tests examples tools \( -name '*.hpp' -o -name '*.cpp' \) -print0 | xargs -0 "$clang_format" "${form[@]}"
 echo "clean"
 
-# One file that includes every header: each is looked at, and what they share is read once. C++20, as the
-# overloads with std::stop_token are there then. Without src.hpp, which needs REDIS_LOCK_SEPARATE_COMPILATION, and without
-# boost_asio.hpp, which excludes asio.hpp.
+# One file includes every header, so that shared includes are parsed only once. C++20 enables the
+# overloads with std::stop_token. Two headers are left out: src.hpp needs
+# REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
 heading "clang-tidy"
 folder=$(mktemp -d)
 trap 'rm -r "$folder"' EXIT
@@ -51,4 +52,4 @@ if ! "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' "$
   cat "$folder/counts" >&2
   exit 1
 fi
-echo "clean"  # the counts are of warnings in other people's headers
+echo "clean"  # the file "counts" only counts warnings in third-party headers

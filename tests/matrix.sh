@@ -13,15 +13,14 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 all_servers=(redis-7.0 slow valkey valkey-9 redis-8)
 build=build/gcc
-# What a server is linked with, down to the C library.
+# The shared libraries that the servers need, including the C library.
 libraries=(libc6 libgcc-s1 libatomic1 libcap2 libgcrypt20 libgpg-error0 libjemalloc2 liblz4-1 liblzf1
   liblzma5 libstdc++6 libsystemd0 libzstd1)
 
 source tests/support/install_missing.sh
 source tests/support/unpack_debian.sh
 
-# Writes a program that runs an unpacked one with the libraries unpacked beside it:
-# wrap <folder> <name>
+# wrap <folder> <name>: writes a script that runs an unpacked program with its unpacked libraries.
 wrap() {
   local root=$PWD/$1/root wrapper=$PWD/$1/$2 loader library_path
   loader=$(find "$root" -type f -name 'ld-linux*.so.*')
@@ -33,7 +32,7 @@ END
   chmod +x "$wrapper"
 }
 
-# Sets `program` to the named server's, which is fetched first where it has to be.
+# Sets `program` to the executable of the named server. Downloads the server if necessary.
 prepare() {
   local folder=build/servers/$1
   case $1 in

@@ -2,14 +2,17 @@
 # Builds and tests the project on several releases of Debian, with their own compilers, hiredis and servers:
 #   tests/platforms.sh                        all of: bookworm bullseye trixie sid
 #   tests/platforms.sh trixie                 these only
-# The unit, integration and conformance tests are built with g++ and with the newest clang, and run on Redis, and on
-# Valkey if the release has it. With libc++ some of the examples are built and run: Debian's GoogleTest needs libstdc++.
-# At the end it prints a table, which tests/README.md sums up.
-# As root, and by hand: it takes some ten minutes for each release. Each is a minimal system under build/platforms/,
-# made by debootstrap from the mirror that this machine's apt uses, and kept for the next run (about 1.5 GB).
+# The unit, integration and conformance tests are built with g++ and the newest clang. They run on
+# Redis, and on Valkey if the release has it. libc++ is tested only with some examples, because
+# Debian's GoogleTest needs libstdc++. The script ends with a table, which tests/README.md
+# summarises.
+#
+# Run it manually, as root. Each release takes about ten minutes. debootstrap creates a minimal
+# system for each under build/platforms/, from this machine's apt mirror. The systems are kept for
+# the next run (about 1.5 GB).
 set -euo pipefail
 
-# In a mount namespace of its own, so that no mount outlives the script.
+# Run in a private mount namespace, so that no mount outlives the script.
 if [[ ${1-} != --unshared ]]; then
   exec unshare --mount --propagation private "$0" --unshared "$@"
 fi
@@ -17,17 +20,17 @@ shift
 
 cd "$(dirname "$0")/.."
 project=$PWD
-all_releases=(bookworm bullseye trixie sid)  # bullseye borrows a program of bookworm
+all_releases=(bookworm bullseye trixie sid)  # bullseye uses bookworm's CMake
 packages=(g++ cmake ninja-build pkg-config libhiredis-dev libgtest-dev libgmock-dev catch2 redis-server python3
   procps libssl-dev openssl)
 examples=(scoped timed errors quorum)
-# The mirror of a frozen date has indexes that are out of date.
+# The indexes of a snapshot mirror may have expired.
 apt_get=(apt-get -q -o Acquire::Check-Valid-Until=false)
 source tests/support/install_missing.sh
 source tests/support/unpack_debian.sh
 install_missing debootstrap patchelf
 
-# inside <command>...: in the system of the release, with nothing of this one's environment but these.
+# inside <command>...: runs the command in the release's system, with a minimal environment.
 inside() {
   env -i PATH=/opt/cmake/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive \
     ${http_proxy:+http_proxy="$http_proxy"} \
@@ -35,7 +38,7 @@ inside() {
     ${server:+REDIS_LOCK_TEST_SERVER="$server"} chroot "$system" "$@"
 }
 
-# Sets the variables `folder` and `system` of a release, which is made first if it is not there.
+# Sets the variables `folder` and `system` for a release. Creates the system if it does not exist.
 prepare() {
   folder=$project/build/platforms/$1
   system=$folder/system
@@ -61,7 +64,8 @@ prepare() {
   newer_cmake
 }
 
-# Debian 11 has CMake 3.18, and the project needs 3.22: runs that of Debian 12 with its own libraries, in /opt.
+# Debian 11 has CMake 3.18, but the project needs 3.22. So this puts Debian 12's CMake and its
+# libraries into /opt.
 newer_cmake() {
   local other=$project/build/platforms/bookworm/system libraries=/opt/bookworm/usr/lib/x86_64-linux-gnu program
   [[ $(inside dpkg-query -W -f '${Version}' cmake) == 3.18.* ]] || return 0
@@ -82,7 +86,8 @@ newer_cmake() {
 rows=()
 failed=0
 
-# row <what> <server> <log of ctest>, or an empty one if nothing could be run
+# row <what> <server> <log of ctest>: adds a row to the table. The log is empty if no test could
+# run.
 row() {
   local passed broken hiredis
   hiredis=$(inside dpkg-query -W -f '${Version}' libhiredis-dev | sed 's/-.*//')
@@ -125,7 +130,7 @@ examples_with_libcxx() {
   version=$(inside "$clang" -dumpversion)
   heading "$release: $clang with libc++"
   targets=$(printf 'redis_lock_example_%s ' "${examples[@]}")
-  # shellcheck disable=SC2086 # several words are meant
+  # shellcheck disable=SC2086 # word splitting is intended
   if ! logged libcxx inside cmake -G Ninja -S /srv/project -B "$build" -D CMAKE_CXX_COMPILER="${clang/clang/clang++}" \
     -D CMAKE_CXX_FLAGS="-Wall -Wextra -Werror -stdlib=libc++" -D REDIS_LOCK_BUILD_TESTS=OFF -D REDIS_LOCK_BUILD_COMMAND=OFF ||
     ! logged libcxx inside cmake --build "$build" --target $targets; then

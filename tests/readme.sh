@@ -38,7 +38,8 @@ block() {
   }
 }
 
-# paste <command>: runs it where the one before ended, answers questions with "y", and notes how long it took.
+# paste <command>: runs the command in the directory that the previous one ended in, answers prompts
+# with "y", and records the duration.
 paste() {
   local network=() from=$EPOCHREALTIME
   case $1 in
@@ -61,7 +62,7 @@ paste_block() {
   done <<<"$lines"
 }
 
-# The last command has run the program.
+# Checks that the last command has run the README's program.
 expect_report() { tail -n 1 "$system/tmp/said" | grep -qx "one process at a time gets here"; }
 
 heading "A bare Debian 12"

@@ -15,27 +15,27 @@ all_stages=(valkey pairwise tsan asan clang gcc)
 # These stages repeat tests of the others in another environment, and run only if they are named.
 longer_stages=(slow valgrind windows systems)
 source tests/support/install_missing.sh
-# What all stages but quick need, besides test_packages.
+# The packages that most stages need in addition to test_packages.
 tool_packages=(
   clang libclang-rt-dev lld  # the other compiler, with its sanitizers and linker
   libc++-dev libc++abi-dev  # the other standard library, whose std::scoped_lock is specialised, too
-  python3-redis  # the Python beside which locks are tested
-  libasio-dev libboost-dev  # event loops that locks are waited for on
-  libcpp-httplib-dev python3-prometheus-client  # the exporter among the examples, and what reads it in a test
-  libsqlite3-dev  # what the examples write to
+  python3-redis  # for the tests that share locks with Python
+  libasio-dev libboost-dev  # for the tests with event loops
+  libcpp-httplib-dev python3-prometheus-client  # for the Prometheus example and its test
+  libsqlite3-dev  # the database of the examples
   libcli11-dev nlohmann-json3-dev  # for the program redis-lock
   doxygen   # builds the reference
   gdb       # finds the frames of a lock() that docs/architecture.md lists
   clang-format clang-tidy  # tests/lint.sh
   bash-completion zsh fish mandoc  # the completions of redis-lock, and its manual page
-  jq python3-yaml  # its recipes
-  iproute2  # networks for the trials
-  dpkg-dev file  # cpack finds with them which libraries a package needs
-  lintian   # checks these packages
-  meson     # for a project that uses the library from it
-  spin tcc  # check the model of the protocol; tcc compiles each of its many checkers at once
+  jq python3-yaml  # for the recipes of redis-lock
+  iproute2  # sets up the networks of the pairwise trials
+  dpkg-dev file  # cpack uses them to find a package's dependencies
+  lintian   # checks the Debian packages
+  meson     # for the test of a Meson project
+  spin tcc  # check the models of the protocol; tcc compiles SPIN's checkers quickly
   libssl-dev openssl  # TLS, in the preset clang
-  valgrind  # counts the instructions of a lock and unlock, and looks at memory
+  valgrind  # counts instructions, and checks the use of memory
 )
 
 if ! mkdir -p build 2>/dev/null || ! [[ -w build ]]; then
@@ -83,8 +83,8 @@ if [[ " ${presets[*]} " == *" clang "* ]]; then
   needed_packages+=(g++-mingw-w64-x86-64-posix)  # for the test systems.windows_compiles
 fi
 
-# ThreadSanitizer of clang 14 and of g++ 12 cannot map its memory where the kernel randomises addresses
-# a lot; where a process may ask for fixed addresses, let it.
+# The ThreadSanitizer of clang 14 and g++ 12 cannot map its memory if the kernel randomises
+# addresses heavily. So disable the randomisation if that is permitted.
 fixed_addresses=()
 if setarch "$(uname -m)" -R true 2>/dev/null; then
   fixed_addresses=(setarch "$(uname -m)" -R)
@@ -143,7 +143,8 @@ fail() {
   broken+=("$*")
 }
 
-# Runs the tests of one stage, and adds their numbers. A script that does not end with ctest's summary is one test.
+# Runs one stage, and adds its results to the totals. A script that prints no ctest summary counts
+# as one test.
 run_stage() {
   local stage=$1 log=build/$1-tests.log run status=0 more_passed more_failed more_in_parts
   local jobs=$waiting_jobs folder=build/$preset

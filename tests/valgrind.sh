@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Runs the unit tests and those of C++20 once under valgrind's memcheck, with --all the integration tests too:
-#   tests/valgrind.sh [--all]                those of build/gcc, which is built first where it is not up to date
-#   tests/valgrind.sh [--all] build/clang    those of another build folder, as they are
-# An error fails; so does a block that was lost, in the test programs themselves. In the children that
-# they fork, errors count and lost blocks do not: a child has the memory of all its parent's threads, and
-# none of these threads, on whose stacks the only pointers to some of it are. It leaves by _exit.
-# Logs are in <build folder>/valgrind.
+# Runs the unit and C++20 tests under valgrind's memcheck. --all adds the integration tests:
+#   tests/valgrind.sh [--all]                builds and tests build/gcc
+#   tests/valgrind.sh [--all] build/clang    tests another build folder, without building it
+# A memory error or a leak fails the run. Leaks in forked children are ignored: a child inherits the
+# memory of all threads, but not the threads whose stacks point to it, and ends with _exit(). The
+# logs are in <build folder>/valgrind.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -21,11 +20,12 @@ source tests/support/install_missing.sh
 
 logs=$build/valgrind
 
-# What valgrind found wrong in the logs, which are named <program>.<pid>: any error in any process, and
-# any block that the process <pid> lost: findings <program> <pid>
+# findings <program> <pid>: reports the errors of all processes, and the leaks of the process <pid>.
+# The logs are named <program>.<pid>.
 findings() {
   local own_log=$logs/$1.$2
-  # An error comes with a stack. So do a deadly signal, which some tests are about, and lost blocks.
+  # An error is recognised by its stack trace. Fatal signals, which some tests provoke, and leaks
+  # also have stack traces, so stop reading there.
   awk '/Process terminating|HEAP SUMMARY/ { nextfile }
     /==[0-9]+== +at 0x/ { print "errors: " FILENAME; nextfile }' "$logs/$1".*
   if ! grep -q 'HEAP SUMMARY' "$own_log"; then
@@ -35,8 +35,8 @@ findings() {
   fi
 }
 
-# Runs one test program, or one of so many parts of it, and leaves in <name>-result what is wrong:
-# check <program> [<part> <parts>]
+# check <program> [<part> <parts>]: runs a test program, or one part of it, and writes the findings
+# to <name>-result.
 check() {
   local program=$1 name=${1##*/}${2:+-$2} status=0 pid
   GTEST_SHARD_INDEX=${2:-0} GTEST_TOTAL_SHARDS=${3:-1} \
@@ -74,7 +74,7 @@ for name in redis_lock_unit_test redis_lock_cxx20_test "${parts[@]/#/redis_lock_
     failed=$((failed + 1))
     grep -hE '^\[  FAILED|: Failure' "$logs/$name-output" || true
     cat "$result"
-    # The logs that were named, the first lines of each.
+    # Show the first lines of each log that has a finding.
     sed -nE 's/^(errors|lost blocks): //p' "$result" | xargs -r head -n 60
   fi
 done

@@ -1,10 +1,15 @@
-# Read by cmake --install: gives the installed files for pkg-config what only the installation knows.
+# Run by cmake --install. Completes the pkg-config files with facts that are known only then.
 #
-# * What DESTDIR stages may become a sysroot, which freedesktop's pkg-config puts in front of every path, even of one that has it. So
-#   these files name the prefix. They do, too, if share/ is elsewhere.
-# * A package for Debian may be unpacked anywhere, or into a sysroot. So its files in share/ can be moved, and copies that name the
-#   prefix are in the folder of its architecture, which is searched first.
-# * If the library is not built, neither it nor its hiredis is named: then the program has the definitions in a file of its own.
+# A tree that is staged with DESTDIR may become a sysroot. freedesktop's pkg-config prepends the
+# sysroot to every path, even to one that already contains it. So staged files name the prefix
+# explicitly. The same applies if share/ is outside the prefix.
+#
+# A Debian package may be unpacked anywhere, including into a sysroot. So its files in share/ are
+# relocatable. Copies that name the prefix go into the architecture's folder, which is searched
+# first.
+#
+# If the static library was not built, the files name neither that library nor its version of
+# hiredis. The program must then compile the library's definitions itself.
 function(redis_lock_finish_pc build_folder folder library architecture)
   set(root "$ENV{DESTDIR}${CMAKE_INSTALL_PREFIX}")
   string(REPLACE " " "\\ " prefix "${CMAKE_INSTALL_PREFIX}")
@@ -12,7 +17,7 @@ function(redis_lock_finish_pc build_folder folder library architecture)
     file(READ "${build_folder}/${name}" movable)
     if(name STREQUAL "redis_lock_compiled.pc")
       if(EXISTS "${library}")
-        string(REGEX REPLACE "^.*/lib|\\.a$" "" linked "${library}")  # with CMAKE_DEBUG_POSTFIX, for instance
+        string(REGEX REPLACE "^.*/lib|\\.a$" "" linked "${library}")  # the name may have a CMAKE_DEBUG_POSTFIX
         string(REPLACE "-lredis_lock_compiled" "-l${linked}" movable "${movable}")
       else()
         message(STATUS "Left out: the compiled library, which this build has not made")

@@ -1,5 +1,6 @@
-# gzipped(<variable> <file>): puts into the variable the path of the file as Debian's policy wants manual pages
-# and changelogs, compressed as far as it goes and with no time in it. Without gzip(1) it is the file itself.
+# gzipped(<variable> <file>): compresses the file, and sets the variable to the path of the result.
+# It uses maximum compression and no timestamp, as Debian's policy requires for manual pages and
+# changelogs. If gzip is missing, the variable names the original file.
 find_program(REDIS_LOCK_GZIP gzip)
 mark_as_advanced(REDIS_LOCK_GZIP)
 

@@ -1,5 +1,6 @@
-# cpack -G DEB: the packages libredis-lock-dev (the headers and the compiled library) and redis-lock (the program, where it is built).
-# How to build and distribute them: README.md in this folder.
+# Configures cpack -G DEB, which builds libredis-lock-dev (the headers and the compiled library) and
+# redis-lock (the command, if it is built). README.md in this folder explains how to build and
+# distribute the packages.
 
 set(CPACK_PACKAGE_NAME redis-lock)
 set(CPACK_PACKAGE_VENDOR "the redis_lock authors")
@@ -52,7 +53,7 @@ It also lists the locks that are held, by whom and for how much longer, and
 frees those that are stuck.]])
 endif()
 
-# The files that each package owes to Debian's policy; a plain cmake --install has no use for them.
+# Debian's policy requires these files in each package. A plain cmake --install leaves them out.
 file(READ LICENSE license_text)
 string(REGEX MATCH "Copyright \\(c\\) ([^\n]*)" copyright_line "${license_text}")
 set(copyright_holders "${CMAKE_MATCH_1}")
@@ -67,7 +68,7 @@ configure_file(CHANGELOG.md packaging/changelog COPYONLY)
 gzipped(changelog "${PROJECT_BINARY_DIR}/packaging/changelog")
 
 # Debian's changelog names the maintainer, so maintainer.cmake writes it when cpack starts.
-string(TIMESTAMP CPACK_REDIS_LOCK_DATE "%a, %d %b %Y %H:%M:%S +0000" UTC)  # of SOURCE_DATE_EPOCH, if that is set
+string(TIMESTAMP CPACK_REDIS_LOCK_DATE "%a, %d %b %Y %H:%M:%S +0000" UTC)  # respects SOURCE_DATE_EPOCH
 set(CPACK_REDIS_LOCK_BINARY_DIR "${PROJECT_BINARY_DIR}")
 set(debian_changelog "${PROJECT_BINARY_DIR}/packaging/changelog.Debian.gz")
 

@@ -1,5 +1,5 @@
-# Read by cpack for each kind of packages. Leaves out the package of the program redis-lock if there is no such program, and
-# stops if a tool is missing that the package needs.
+# Run by cpack for each generator. Leaves out the package of the redis-lock command if the command
+# was not built. Fails if a tool that this package needs is missing.
 cmake_minimum_required(VERSION 3.22)
 
 if(CPACK_GENERATOR STREQUAL "DEB")
@@ -17,9 +17,9 @@ if(NOT program AND NOT CPACK_CMAKE_GENERATOR MATCHES "Makefiles")
   message(STATUS "Left out: the program redis-lock, which is not built yet")
 endif()
 
-# CPack would say nothing, and make a package that depends on no library.
+# Without these tools, CPack would silently build a package that depends on no library.
 if(CPACK_GENERATOR STREQUAL "DEB" AND "command" IN_LIST CPACK_COMPONENTS_ALL)
-  find_program(SHLIBDEPS_EXECUTABLE dpkg-shlibdeps)  # the names that CPack has for them
+  find_program(SHLIBDEPS_EXECUTABLE dpkg-shlibdeps)  # CPack uses the same variables
   find_program(FILE_EXECUTABLE file)
   if(NOT SHLIBDEPS_EXECUTABLE OR NOT FILE_EXECUTABLE)
     message(FATAL_ERROR "dpkg-shlibdeps and file find the libraries that the package redis-lock depends on, and one of them "

@@ -5,7 +5,8 @@ redis_lock_test(redis_lock_commands_test FRAMEWORK gtest LABEL benchmark SOURCES
   PARTS "commands=*")
 set_tests_properties(benchmark.commands PROPERTIES RUN_SERIAL TRUE)  # two waiters only contend if both run
 
-# A count of instructions says something only about one compiler and optimisation, and not under a sanitizer.
+# An instruction count is meaningful only for one compiler and optimisation level, without a
+# sanitizer.
 find_program(REDIS_LOCK_VALGRIND valgrind)
 if(REDIS_LOCK_VALGRIND AND CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_BUILD_TYPE STREQUAL "Release")
   set(count_instructions TRUE)
@@ -15,8 +16,9 @@ else()
   set(optional EXCLUDE_FROM_ALL)
 endif()
 
-# The library's definitions, compiled once for all timed programs. redis_lock::compiled would not do, because it is
-# built with the flags of the tests. -O2 follows the flags of the build type, and so overrides them.
+# The library's definitions, compiled once for all timed programs. redis_lock::compiled would not
+# do, because its flags depend on how the tests are configured. -O2 overrides the flags of the build
+# type.
 file(CONFIGURE OUTPUT library.cpp CONTENT "#include <redis_lock/src.hpp>\n")
 add_library(redis_lock_optimised STATIC EXCLUDE_FROM_ALL ${CMAKE_CURRENT_BINARY_DIR}/library.cpp)
 set_target_properties(redis_lock_optimised PROPERTIES CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)

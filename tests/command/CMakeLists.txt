@@ -1,4 +1,4 @@
-# The program redis-lock, driven as its users drive it.
+# Tests that run the redis-lock command as a user would.
 redis_lock_test(redis_lock_command_test FRAMEWORK gtest LABEL command CXX_STANDARD 20 TIMEOUT 60 UNITY SOURCES
   run_test.cpp
   once_test.cpp
@@ -20,7 +20,7 @@ target_compile_definitions(redis_lock_command_test PRIVATE
 target_link_libraries(redis_lock_command_test PRIVATE util)
 add_dependencies(redis_lock_command_test redis-lock redis_lock_inherited_pipe redis_lock_refused_kill redis_lock_refused_thread)
 
-# Its manual page, its completions and docs/command.md know what it has.
+# The manual page, the completions and docs/command.md match the command's options.
 add_test(NAME command.docs
   COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/docs_test.sh $<TARGET_FILE:redis-lock> ${redis_lock_SOURCE_DIR})
 set_tests_properties(command.docs PROPERTIES LABELS command TIMEOUT 120)

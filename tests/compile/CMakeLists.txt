@@ -1,13 +1,13 @@
-# What the compiler must accept, and what it must refuse. These tests run the compiler from CTest
-# and look at its answer; nothing but the linked program odr is built beforehand.
+# Tests of what the compiler must accept and reject. Most run the compiler from CTest and check its
+# output. Only the programs at the end of this file are built beforehand.
 
-# compile_arguments(<variable> <standard>): the compiler in use with the project's warnings; the
-# library's headers are not system headers here, so that they are warned about; those of hiredis are.
+# compile_arguments(<variable> <standard>): sets the variable to a compiler command with the
+# project's warnings. The warnings apply to the library's headers, but not to those of hiredis.
 set(include_dirs "$<TARGET_PROPERTY:redis_lock::redis_lock,INTERFACE_INCLUDE_DIRECTORIES>")
 get_target_property(hiredis_options hiredis::hiredis INTERFACE_INCLUDE_DIRECTORIES)
 list(REMOVE_ITEM hiredis_options ${CMAKE_CXX_IMPLICIT_INCLUDE_DIRECTORIES})
 list(TRANSFORM hiredis_options PREPEND -isystem)
-set(more_warnings -Wnon-virtual-dtor -Wold-style-cast)  # which users add, too
+set(more_warnings -Wnon-virtual-dtor -Wold-style-cast)  # users often enable these too
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
   list(APPEND more_warnings -Wuseless-cast -Wlogical-op)
 endif()
@@ -18,8 +18,9 @@ function(compile_arguments variable standard)
     PARENT_SCOPE)
 endfunction()
 
-# accepted(<test> <compiler> <standard> <argument>...): compiles without a warning. By this compiler (GNU, Clang, any or
-# none of them); by the others in ctest -C Long.
+# accepted(<test> <compiler> <standard> <argument>...): adds a test that the arguments compile
+# without a warning. <compiler> says which compiler runs the test by default: GNU, Clang, any or
+# none. The other compilers run it only with ctest -C Long.
 function(accepted test compiler standard)
   set(when "")
   if(NOT compiler MATCHES "^(any|${CMAKE_CXX_COMPILER_ID})$")
@@ -30,18 +31,18 @@ function(accepted test compiler standard)
   set_tests_properties(compile.${test} PROPERTIES LABELS compile TIMEOUT 600)
 endfunction()
 
-# Includes go one way.
+# No header includes a header of a higher layer.
 add_test(NAME compile.layers
   COMMAND python3 ${CMAKE_CURRENT_SOURCE_DIR}/layers.py ${CMAKE_CURRENT_SOURCE_DIR}/../../include)
 set_tests_properties(compile.layers PROPERTIES LABELS compile)
 
-# Each header alone, and twice; its own locking passes clang's thread-safety analysis. By clang only: what
-# a header forgets to include, either compiler misses. By ctest -C Long: those that nobody includes by themselves, and the
-# one that only includes the others.
+# Each header compiles alone, can be included twice, and passes clang's thread-safety analysis. One
+# compiler is enough to find a missing include. The internal headers and redis_lock.hpp are checked
+# only with ctest -C Long.
 if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")
   set(thread_safety -Wthread-safety)
   list(REMOVE_ITEM redis_lock_headers redis_lock/src.hpp)  # needs REDIS_LOCK_SEPARATE_COMPILATION
-  if(NOT ASIO_INCLUDE_DIR OR NOT BOOST_ASIO_INCLUDE_DIR)  # what that leaves out is told in tests/integration
+  if(NOT ASIO_INCLUDE_DIR OR NOT BOOST_ASIO_INCLUDE_DIR)  # tests/integration reports the missing Asio
     list(FILTER redis_lock_headers EXCLUDE REGEX "asio\\.hpp$")
   endif()
   foreach(header IN LISTS redis_lock_headers)
@@ -74,7 +75,7 @@ accepted(cxx17 none 17 ${whole_library})  # CI has for_32_bits, which is C++17 t
 accepted(cxx23 none 23 ${whole_library})
 accepted(cxx20 none 20 ${whole_library})  # CI has no_rtti and tls_by_gcc
 accepted(no_rtti Clang 17 -fno-rtti ${whole_library})
-# Where the definitions of the library do not matter, they are left out: they are most of the work.
+# Tests that do not need the library's definitions leave them out, which saves most of the time.
 set(declarations -DREDIS_LOCK_SEPARATE_COMPILATION)
 accepted(macros Clang 17 ${CMAKE_CURRENT_SOURCE_DIR}/macros.cpp)
 accepted(aggregates.cxx20 any 20 ${declarations} ${CMAKE_CURRENT_SOURCE_DIR}/aggregates.cpp)
@@ -108,8 +109,8 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")
   endif()
 endif()
 
-# The whole library for 32 bits, where this compiler has them. The headers are those for 64 bits, which ask for one more.
-# By g++, which also warns of casts that are useless there.
+# Compiles the whole library for 32 bits, with g++, which also warns about casts that are useless
+# there. The test reuses the 64-bit system headers, which need only an empty gnu/stubs-32.h.
 if(CMAKE_SYSTEM_PROCESSOR STREQUAL "x86_64" AND CMAKE_SIZEOF_VOID_P EQUAL 8)
   file(WRITE ${CMAKE_CURRENT_BINARY_DIR}/for_32_bits/gnu/stubs-32.h "")
   set(headers_of_64_bits -nostdinc -nostdinc++ -isystem ${CMAKE_CURRENT_BINARY_DIR}/for_32_bits)
@@ -119,8 +120,9 @@ if(CMAKE_SYSTEM_PROCESSOR STREQUAL "x86_64" AND CMAKE_SIZEOF_VOID_P EQUAL 8)
   accepted(for_32_bits GNU 17 -m32 ${headers_of_64_bits} ${CMAKE_CURRENT_SOURCE_DIR}/every_member.cpp)
 endif()
 
-# Functions that the library does without. Those of std allocate by what libstdc++ 12 has deprecated, which clang 19
-# warns about. Those of hiredis take a timeval: on 32 bits it need not have the size that hiredis was built with.
+# Functions that the library must not call. The std algorithms allocate through a function that
+# libstdc++ 12 deprecates, which makes clang 19 warn. The hiredis functions take a timeval, whose
+# size on 32 bits may differ from the size that hiredis was built with.
 add_test(NAME compile.avoided_functions
   COMMAND sh -c "! grep -rnE '(stable_partition|stable_sort|inplace_merge|redisSetTimeout|WithTimeout|WithOptions) *\\(' ."
   WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR}/../../include)
@@ -138,8 +140,8 @@ if(is_gcc AND TARGET ${whole_compiled})
   set_tests_properties(compile.no_lazy_statics PROPERTIES LABELS compile FAIL_REGULAR_EXPRESSION __cxa_guard_acquire)
 endif()
 
-# The examples, in the compiler that does not build them in its preset: by ctest -C Long, as it takes a minute.
-# prometheus.cpp needs cpp-httplib.
+# The preset gcc does not build the examples, so these tests compile them with g++. They take a
+# minute, and run only with ctest -C Long. prometheus.cpp is left out because it needs cpp-httplib.
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
   file(GLOB examples ${CMAKE_CURRENT_SOURCE_DIR}/../../examples/*.cpp)
   list(FILTER examples EXCLUDE REGEX "prometheus")
@@ -149,7 +151,7 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
   endforeach()
 endif()
 
-# TLS, in the compiler that does not build it in its preset, where hiredis has none.
+# The hiredis of the preset gcc has no TLS, so the preset clang compiles the TLS code with g++ too.
 find_program(REDIS_LOCK_GXX g++ DOC "g++, where the tests are built by clang++")
 mark_as_advanced(REDIS_LOCK_GXX)
 if(TARGET redis_lock::tls AND CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND REDIS_LOCK_GXX)
@@ -159,7 +161,7 @@ if(TARGET redis_lock::tls AND CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND REDIS_L
   set_tests_properties(compile.tls_by_gcc PROPERTIES LABELS compile TIMEOUT 600)
 endif()
 
-# The program redis-lock, in the compiler that does not build it in its preset: by ctest -C Long.
+# The preset clang does not build the redis-lock command, so ctest -C Long compiles it here.
 find_package(CLI11 QUIET)
 find_package(nlohmann_json QUIET)
 if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND CLI11_FOUND AND nlohmann_json_FOUND)
@@ -168,7 +170,8 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND CLI11_FOUND AND nlohmann_json_FOUN
   accepted(command none 20 ${declarations} ${sources} -x c++ /dev/null)
 endif()
 
-# What must not compile: the compiler says what is wrong in these words. The second: Lock as a capability.
+# Code that must not compile. Each file states the diagnostics that it expects. The second file
+# tests the thread-safety annotations of Lock.
 if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")
   set(verify -ferror-limit=0 -Xclang -verify -Xclang -verify-ignore-unexpected=note)
   accepted(must_not_compile any 17 ${declarations} ${verify} ${CMAKE_CURRENT_SOURCE_DIR}/must_not_compile.cpp)
@@ -193,7 +196,7 @@ foreach(header IN ITEMS error endpoint client redis_lock)
   endforeach()
 endforeach()
 
-# Standalone Asio and Boost.Asio are for different files, in either order.
+# Including the headers for both standalone Asio and Boost.Asio is an error, in either order.
 if(is_gcc AND ASIO_INCLUDE_DIR AND BOOST_ASIO_INCLUDE_DIR)
   compile_arguments(compile 17)
   foreach(names IN ITEMS "asio;boost_asio" "boost_asio;asio")
@@ -205,8 +208,8 @@ if(is_gcc AND ASIO_INCLUDE_DIR AND BOOST_ASIO_INCLUDE_DIR)
       PASS_REGULAR_EXPRESSION "error: [^\n]*asio.hpp and boost_asio.hpp cannot be in one file")
   endforeach()
 
-  # Cancellation slots are there from Asio 1.19 on: its version counts, as behind an older one the compiler may find the
-  # header of another Asio.
+  # Cancellation slots exist since Asio 1.19. The library must check the version, not whether the
+  # header exists: with an older Asio, the compiler might find the header of another installation.
   foreach(name IN ITEMS asio boost_asio)
     string(REPLACE "_" "/" folder ${name})
     string(TOUPPER ${name} macro)
@@ -225,8 +228,8 @@ if(is_gcc AND ASIO_INCLUDE_DIR AND BOOST_ASIO_INCLUDE_DIR)
   endforeach()
 endif()
 
-# A user of the lock does not pay for streams, regular expressions or mathematics: none is among the files that
-# the preprocessor reads. The control is a file that includes one of them.
+# The library includes no heavy standard headers, such as streams, regular expressions or
+# mathematics. The control test includes one of them, to show that the check can fail.
 set(heavy "/(cmath|iostream|iterator|regex|sstream)[ \\\n]")
 compile_arguments(compile 17)
 foreach(name IN ITEMS light_includes light_includes.control)
@@ -253,8 +256,8 @@ else()
   code_size(code_size.all_classes 180000 "CONFIGURATIONS;Long" -DALL_CLASSES)
 endif()
 
-# Files of C++17 and C++20, with and without a lock, in one program: header-only by clang, and with the definitions
-# compiled once by g++, as its preset has it.
+# Links C++17 and C++20 files, with and without a lock, into one program. clang tests the
+# header-only form, and g++ the compiled form.
 if(NOT is_gcc)
   set(REDIS_LOCK_TEST_LINK redis_lock::redis_lock)
 endif()
@@ -268,7 +271,8 @@ endforeach()
 redis_lock_test(odr FRAMEWORK plain LABEL compile SOURCES odr/main.cpp odr/without_lock.cpp)
 target_link_libraries(odr PRIVATE odr_17 odr_20)
 
-# Two shared objects with a copy of the library each. g++ would share the category between them, unless told not to.
+# Two plugins, each with its own copy of the library. Without -fno-gnu-unique, g++ would share the
+# error category between them.
 add_executable(redis_lock_plugins plugins/main.cpp)
 set_target_properties(redis_lock_plugins PROPERTIES CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_plugins PRIVATE redis_lock_warnings ${CMAKE_DL_LIBS})
@@ -284,7 +288,8 @@ add_test(NAME compile.plugins
   COMMAND redis_lock_plugins $<TARGET_FILE:redis_lock_plugin_a> $<TARGET_FILE:redis_lock_plugin_b>)
 set_tests_properties(compile.plugins PROPERTIES LABELS compile TIMEOUT 60)
 
-# Two shared libraries with different releases: an error names both, and the cure; with hidden symbols, both work.
+# Two shared libraries with different versions of redis_lock. With visible symbols, an error names
+# both versions and the remedy. With hidden symbols, both libraries work.
 foreach(visibility IN ITEMS default hidden)
   set(name redis_lock_releases_${visibility})
   add_executable(${name} releases/main.cpp)

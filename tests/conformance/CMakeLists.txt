@@ -1,6 +1,6 @@
 include(CheckIncludeFileCXX)
 
-# The same cases on the classes of std, which are the oracles, and on those of redis_lock.
+# The same cases run on the classes of redis_lock and on those of std, which serve as the reference.
 redis_lock_test(redis_lock_conformance_test
   FRAMEWORK catch2 LABEL conformance QUICK TIMEOUT 120 UNITY SOURCES conformance_test.cpp shared_conformance_test.cpp)
 check_include_file_cxx(semaphore REDIS_LOCK_HAVE_STD_SEMAPHORE -std=c++20)

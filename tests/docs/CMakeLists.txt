@@ -1,6 +1,6 @@
-# What people read: that it is complete, and that it can be built. And the form of the sources.
+# Tests that the documents are complete and can be built, and the lint of the sources.
 
-# check(<what> <argument>...): check_<what>.py finds nothing wrong.
+# check(<what> <argument>...): adds a test that runs check_<what>.py with the arguments.
 function(check what)
   if(Python3_FOUND)
     add_test(NAME docs.${what} COMMAND ${Python3_EXECUTABLE} ${CMAKE_CURRENT_SOURCE_DIR}/check_${what}.py ${ARGN})
@@ -26,17 +26,17 @@ file(GLOB pages CONFIGURE_DEPENDS
 check(links ${pages})
 # The recipes are programs, which tests/recipes/ runs.
 check(recipes ${redis_lock_SOURCE_DIR}/examples ${pages})
-# The pictures can be read: their size, in dark mode, and by their alternative texts.
+# The pictures have a readable size, work in dark mode, and have alternative texts.
 check(pictures ${redis_lock_SOURCE_DIR})
 # The scripts in docs/protocol.md are those that the library sends.
 check(scripts ${redis_lock_SOURCE_DIR}/docs/protocol.md
   ${redis_lock_SOURCE_DIR}/include/redis_lock/detail/protocol/scripts.hpp)
 # The argument for mutual exclusion names functions that exist, and counts their files.
 check(argument ${redis_lock_SOURCE_DIR})
-# The tests that tests/README.md names as evidence are there.
+# The tests that tests/README.md names as evidence exist.
 check(evidence ${redis_lock_SOURCE_DIR}/tests/README.md ${redis_lock_SOURCE_DIR}/tests)
 
-# The README's commands run on a bare system: by ctest -C Long, as root.
+# The README's commands work on a bare system. This test needs root and ctest -C Long.
 add_test(NAME docs.readme CONFIGURATIONS Long COMMAND ${redis_lock_SOURCE_DIR}/tests/readme.sh)
 set_tests_properties(docs.readme PROPERTIES LABELS docs TIMEOUT 3600)
 
@@ -46,7 +46,7 @@ redis_lock_test(redis_lock_error_samples_test FRAMEWORK gtest LABEL docs CXX_STA
 target_include_directories(redis_lock_error_samples_test PRIVATE ${redis_lock_SOURCE_DIR}/tests)
 target_compile_definitions(redis_lock_error_samples_test PRIVATE "REDIS_LOCK_DOCS=\"${redis_lock_SOURCE_DIR}/docs\"")
 
-# The committed drawings show what their sources say.
+# The committed drawings match their sources.
 add_test(NAME docs.diagrams COMMAND ${redis_lock_SOURCE_DIR}/docs/diagrams/draw.sh --check)
 set_tests_properties(docs.diagrams PROPERTIES LABELS docs TIMEOUT 60)
 
@@ -67,7 +67,7 @@ find_program(CLANG_TIDY clang-tidy)
 mark_as_advanced(CLANG_FORMAT CLANG_TIDY)
 if(CLANG_FORMAT AND CLANG_TIDY)
   add_test(NAME docs.lint COMMAND ${redis_lock_SOURCE_DIR}/tests/lint.sh)
-  # Long, and in one thread: not as the last.
+  # The lint is slow and single-threaded, so its COST makes it start early.
   set_tests_properties(docs.lint PROPERTIES LABELS docs TIMEOUT 900 COST 800 SKIP_RETURN_CODE 77)
   add_test(NAME docs.other_lint COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/other_lint_test.sh)
   set_tests_properties(docs.other_lint PROPERTIES LABELS docs TIMEOUT 60)

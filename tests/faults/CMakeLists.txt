@@ -27,8 +27,8 @@ if(NOT REDIS_LOCK_EVERY_COMPILER AND (WIN32 OR NOT is_gcc))
   return()
 endif()
 
-# Fleets with Sentinel and Redis Cluster: each is started once for many tests. They wait more than they compute:
-# started early, they cost the others little.
+# Tests with Sentinel and Redis Cluster. Each set of servers is started once for many tests. The
+# tests mostly wait, so they start early and overlap with the others.
 redis_lock_test(redis_lock_fleet_test
   FRAMEWORK gtest LABEL faults CXX_STANDARD 20 TIMEOUT 300 UNITY
   SOURCES sentinel_test.cpp sentinel_reports_test.cpp cluster_test.cpp
@@ -43,7 +43,8 @@ if(WIN32)
   return()
 endif()
 
-# They replace functions of the system, each in a program of its own. The first: getaddrinfo() and connect().
+# These tests replace system functions, so each needs its own program. The first program replaces
+# getaddrinfo() and connect().
 redis_lock_test(redis_lock_connect_test
   FRAMEWORK gtest LABEL faults TIMEOUT 120 UNITY SOURCES connect_test.cpp latency_test.cpp)
 target_link_libraries(redis_lock_connect_test PRIVATE ${CMAKE_DL_LIBS})

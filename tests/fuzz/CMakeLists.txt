@@ -1,7 +1,7 @@
-# libFuzzer programs: for clang, and with AddressSanitizer and UndefinedBehaviorSanitizer (preset "asan").
-# Each is two tests, with the label "fuzz":
-#   fuzz.<target>.corpus   what has been kept under corpus/<target>, once
-#   fuzz.<target>.search   some seconds of looking for more, which is kept in the build folder
+# The libFuzzer programs, which the preset asan builds with clang and its sanitizers. Each program
+# has two tests with the label "fuzz":
+#   fuzz.<target>.corpus   runs each input in corpus/<target> once
+#   fuzz.<target>.search   fuzzes for a few seconds, and keeps new inputs in the build folder
 if(NOT CMAKE_CXX_COMPILER_ID STREQUAL "Clang")
   message(FATAL_ERROR "REDIS_LOCK_FUZZ needs clang, whose libFuzzer is used")
 endif()

@@ -1,8 +1,8 @@
-# TLS, in the preset clang, whose hiredis has it. Its other tests of this kind are the examples: each sanitizer's preset
-# runs all of the following with the same compiler.
+# The TLS tests run in the preset clang, whose hiredis supports TLS. That preset skips the rest of
+# this file, because the sanitizer presets run those tests with the same compiler.
 if(TARGET redis_lock::tls AND NOT is_sanitized)
   set(linked ${REDIS_LOCK_TEST_LINK})
-  set(REDIS_LOCK_TEST_LINK redis_lock::compiled_tls)  # in the whole program
+  set(REDIS_LOCK_TEST_LINK redis_lock::compiled_tls)  # all parts of a program must link the same form
   redis_lock_test(redis_lock_tls_test FRAMEWORK gtest LABEL integration TIMEOUT 120 CXX_STANDARD 20 UNITY SOURCES
     tls_certificates_test.cpp
     tls_test.cpp
@@ -24,7 +24,7 @@ if(NOT WIN32)
   set(of_posix fork_test.cpp closed_streams_test.cpp versions_test.cpp)
 endif()
 
-# The library against a real server; each test starts one of its own.
+# Tests against a real server, which each test starts for itself.
 redis_lock_test(redis_lock_integration_test FRAMEWORK gtest LABEL integration QUICK TIMEOUT 120 UNITY SOURCES
   holder_test.cpp
   lock_test.cpp
@@ -64,7 +64,7 @@ set_tests_properties(integration.with_split_replies integration.with_split_repli
 redis_lock_test(redis_lock_cxx20_test
   FRAMEWORK gtest LABEL integration QUICK CXX_STANDARD 20 TIMEOUT 120 UNITY SOURCES
   cxx20_test.cpp leader_test.cpp several_locks_test.cpp two_copies_test.cpp)
-# A second copy of the library, which that program loads.
+# A second copy of the library, which redis_lock_cxx20_test loads.
 add_library(redis_lock_second_copy MODULE second_copy.cpp)
 set_target_properties(redis_lock_second_copy PROPERTIES CXX_STANDARD 20 CXX_VISIBILITY_PRESET hidden)
 target_link_libraries(redis_lock_second_copy PRIVATE ${REDIS_LOCK_TEST_LINK} redis_lock_warnings)
@@ -86,16 +86,17 @@ if(ASIO_INCLUDE_DIR AND BOOST_ASIO_INCLUDE_DIR)
   endif()
   redis_lock_test(redis_lock_asio_test
     FRAMEWORK gtest LABEL integration SOURCES ${sources} CXX_STANDARD 20 TIMEOUT 120)
-  if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # whose coroutines these versions of Asio do not recognise
+  if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # these versions of Asio do not detect clang's coroutines
     target_compile_definitions(redis_lock_asio_test PRIVATE
       ASIO_HAS_CO_AWAIT ASIO_HAS_STD_COROUTINE BOOST_ASIO_HAS_CO_AWAIT BOOST_ASIO_HAS_STD_COROUTINE)
-    # Of clang 14, it makes coroutines that cannot be assembled.
+    # With -fsanitize=function, clang 14 emits invalid assembly for coroutines.
     target_compile_options(redis_lock_asio_test PRIVATE -fno-sanitize=function)
   endif()
 else()
   redis_lock_left_out("the tests with event loops" "Asio and Boost.Asio (Debian: libasio-dev libboost-dev)")
 endif()
-# They replace functions of the system, which sanitizers replace themselves: pthread_create(); send() and its like.
+# These tests replace pthread_create(), send() and similar functions. The sanitizers replace the
+# same functions, so the two cannot be combined.
 if(NOT CMAKE_CXX_FLAGS MATCHES "sanitize")
   redis_lock_test(redis_lock_no_thread_test
     FRAMEWORK gtest LABEL integration SOURCES no_thread_test.cpp CXX_STANDARD 20 TIMEOUT 120)

@@ -1,4 +1,5 @@
-# The models of the protocol. Each test is one run of check.sh, which has the list of them, in a directory of its own.
+# The models of the protocol. check.sh lists the checks, and each test runs one of them in its own
+# directory.
 find_program(REDIS_LOCK_SPIN spin DOC "The model checker SPIN")
 find_program(REDIS_LOCK_GCC NAMES gcc cc DOC "The C compiler for what SPIN generates")
 if(NOT REDIS_LOCK_SPIN OR NOT REDIS_LOCK_GCC)

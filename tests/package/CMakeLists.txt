@@ -1,11 +1,12 @@
-# Projects that use the library, each configured, built and run as its own user would: as a folder in package.compiled and
-# package.hiredis, installed in package.find_package and package.debian.
+# Projects that use the library, configured, built and run as a user would. package.compiled and
+# package.hiredis add the library as a subdirectory. package.find_package and package.debian use an
+# installed copy.
 
-# Spaces in paths are a part of the test.
+# The prefix contains a space on purpose.
 set(prefix "${CMAKE_CURRENT_BINARY_DIR}/the prefix")
 set(as_here -G ${CMAKE_GENERATOR} -D CMAKE_CXX_COMPILER=${CMAKE_CXX_COMPILER} -D hiredis_ROOT=${hiredis_ROOT})
 
-# configured(<test> <project> <option>...): CMake configures the project.
+# configured(<test> <project> <option>...): adds a test that CMake can configure the project.
 function(configured test project)
   add_test(NAME package.${test}
     COMMAND ${CMAKE_COMMAND} ${as_here} -S ${project} -B ${CMAKE_CURRENT_BINARY_DIR}/${test} ${ARGN})
@@ -30,11 +31,12 @@ add_test(NAME package.find_package
     --test-command ${CMAKE_CURRENT_BINARY_DIR}/find_package/consumer)
 set_tests_properties(package.find_package PROPERTIES LABELS package TIMEOUT 1500
   PASS_REGULAR_EXPRESSION "a bad URI throws std::invalid_argument: ")
-# FetchContent adds the same folder, in its own way.
+# The library can be added with FetchContent.
 configured(fetch_content ${CMAKE_CURRENT_SOURCE_DIR}/fetch_content)
 
-# redis_lock::compiled: in targets of every kind, and not in one program with redis_lock::compiled_tls. The first two tests
-# compile the whole library again, so they run only by ctest -C Long. The second optimises it together with its users.
+# Every kind of target can link redis_lock::compiled, but no program can combine it with
+# redis_lock::compiled_tls. The first two tests compile the whole library again, so they run only
+# with ctest -C Long. The second uses link-time optimisation.
 foreach(name IN ITEMS compiled compiled_with_lto)
   set(options "")
   if(name STREQUAL "compiled_with_lto")
@@ -52,7 +54,7 @@ configured(both_kinds_of_compiled ${CMAKE_CURRENT_SOURCE_DIR}/both_kinds)
 set_tests_properties(package.both_kinds_of_compiled PROPERTIES
   PASS_REGULAR_EXPRESSION "REDIS_LOCK_COMPILED_WITH_TLS property of \"redis_lock::compiled_tls\" does[ \n]+not agree")
 
-# An installed package, for find_package and for what looks at it.
+# Installs the package for the tests that use or inspect an installed copy.
 add_test(NAME package.install
   COMMAND ${CMAKE_COMMAND} --install ${redis_lock_BINARY_DIR} --prefix ${prefix})
 add_test(NAME package.installed_tree
@@ -81,7 +83,7 @@ configured(build_folder ${CMAKE_CURRENT_SOURCE_DIR}/find_package -D redis_lock_D
 # An installation whose headers are in another folder, or that DESTDIR has staged.
 script(places ${redis_lock_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR}/places ${as_here})
 
-# Without GoogleTest, the tests would be an error.
+# With BUILD_TESTING=OFF, the project does not need GoogleTest.
 configured(no_tests ${redis_lock_SOURCE_DIR} -D BUILD_TESTING=OFF -D CMAKE_DISABLE_FIND_PACKAGE_GTest=ON)
 
 # Without hiredis, CMake says what to install.
@@ -89,10 +91,10 @@ configured(hiredis_missing ${redis_lock_SOURCE_DIR} -U hiredis_* -D CMAKE_FIND_R
   -D CMAKE_FIND_ROOT_PATH_MODE_LIBRARY=ONLY -D CMAKE_FIND_ROOT_PATH_MODE_INCLUDE=ONLY -D CMAKE_FIND_ROOT_PATH_MODE_PACKAGE=ONLY)
 set_tests_properties(package.hiredis_missing PROPERTIES PASS_REGULAR_EXPRESSION "libhiredis-dev")
 
-# hiredis' own package for CMake.
+# hiredis is found through its own CMake package.
 configured(hiredis_package ${CMAKE_CURRENT_SOURCE_DIR}/hiredis_package -U hiredis_*)
 
-# hiredis as a part of the build, by itself and in place of find_package(hiredis).
+# The project builds hiredis itself, with and without overriding find_package(hiredis).
 set(ways by_itself)
 if(CMAKE_VERSION VERSION_GREATER_EQUAL 3.24)
   list(APPEND ways OVERRIDE_FIND_PACKAGE)
@@ -111,11 +113,12 @@ foreach(way IN LISTS ways)
   set_tests_properties(package.${name} PROPERTIES LABELS package TIMEOUT 600)
 endforeach()
 
-# Processors without an atomic of 8 bytes.
+# Processors whose 8-byte atomics need libatomic.
 script(libatomic ${redis_lock_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR}/libatomic ${as_here})
 
-# Programs that use hiredis themselves. Each hiredis costs a build of the library, so the test runs only by ctest -C Long.
-# hiredis 1 is tested if it is there; where all tests are asked for, it is fetched.
+# Programs that also call hiredis directly. The library is built once for each version of hiredis,
+# so the test runs only with ctest -C Long. hiredis 1 is tested if it is available. With
+# REDIS_LOCK_ALL_TESTS, it is downloaded.
 if(REDIS_LOCK_ALL_TESTS)
   add_test(NAME package.fetch_hiredis_1 CONFIGURATIONS Long COMMAND ${redis_lock_SOURCE_DIR}/tests/fetch_hiredis_1.sh)
   set_tests_properties(package.fetch_hiredis_1 PROPERTIES LABELS package TIMEOUT 120 FIXTURES_SETUP hiredis_1)
@@ -134,7 +137,7 @@ script(quickstart ${redis_lock_SOURCE_DIR})
 # Tools that only some tests need.
 script(tools_missing ${redis_lock_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR}/tools_missing ${as_here})
 
-# Meson, with the installed package and with the folder.
+# Meson can use the library as an installed package and as a subproject.
 find_program(REDIS_LOCK_MESON meson)
 mark_as_advanced(REDIS_LOCK_MESON)
 if(REDIS_LOCK_MESON)
@@ -153,7 +156,7 @@ foreach(tool IN ITEMS conan vcpkg)
   set_tests_properties(package.${tool} PROPERTIES LABELS package TIMEOUT 1500)
 endforeach()
 
-# The packages for Debian, and what is built against the unpacked one.
+# Builds the Debian packages, unpacks them, and builds programs against them.
 find_program(REDIS_LOCK_DPKG_DEB dpkg-deb)
 mark_as_advanced(REDIS_LOCK_DPKG_DEB)
 if(REDIS_LOCK_DPKG_DEB)
@@ -162,7 +165,7 @@ if(REDIS_LOCK_DPKG_DEB)
   set(lintian ${REDIS_LOCK_LINTIAN})
   if(NOT REDIS_LOCK_LINTIAN)
     redis_lock_left_out("the check of the packages by lintian" "lintian")
-    set(lintian true)  # this program finds no errors
+    set(lintian true)  # true(1) stands in for the missing lintian
   endif()
   script(debian ${redis_lock_BINARY_DIR} "${CMAKE_CURRENT_BINARY_DIR}/for Debian" ${CMAKE_CXX_COMPILER} ${lintian})
   set_tests_properties(package.debian PROPERTIES COST 500)  # it takes a minute, so it starts early

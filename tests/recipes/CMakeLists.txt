@@ -1,5 +1,6 @@
-# The recipes of docs/ under trouble. A recipe is a program of examples/. For each of its guards there is a copy without that
-# guard, which must do damage: otherwise the troubles would prove nothing.
+# Runs the recipes of docs/, which are programs in examples/, while injecting faults. For each
+# safeguard of a recipe, a copy without that safeguard must damage the data. Otherwise the faults
+# would prove nothing.
 find_package(SQLite3 QUIET)
 if(NOT SQLite3_FOUND)
   redis_lock_left_out("the tests of the recipes" "SQLite (Debian: libsqlite3-dev)")
@@ -76,8 +77,9 @@ redis_lock_recipe_without(transfer target_version "AND version = ?" "AND (versio
 redis_lock_recipe_without(worker condition " AND imported = 0\", file" "\", file")
 redis_lock_recipe_without(worker token "if (!lock.lock(stop)) return;" "lock.lock();")
 
-# asio_service makes its own trouble, and the test example.asio_service compares what it prints. Without as_tuple, its request hangs
-# when Redis is unreachable. Asio takes long to compile, so only ctest -C Long shows that.
+# asio_service injects its own faults, and the test example.asio_service checks its output. Without
+# as_tuple, its request hangs when Redis is unreachable. Asio is slow to compile, so only ctest -C
+# Long tests that variant.
 if(ASIO_INCLUDE_DIR)
   redis_lock_recipe_program(asio_service_without_tuple asio_service
     "limit, as_tuple(asio::use_awaitable)" "limit, asio::use_awaitable"

@@ -1,11 +1,12 @@
-# What the tests share; independent of the test framework.
+# Code that the tests share. It does not depend on a test framework.
 find_package(Threads REQUIRED)
 add_library(redis_lock_test_support INTERFACE)
 target_include_directories(redis_lock_test_support INTERFACE ${CMAKE_CURRENT_SOURCE_DIR}/..)
 target_sources(redis_lock_test_support INTERFACE ${CMAKE_CURRENT_SOURCE_DIR}/thread_sanitizer.cpp)
 target_link_libraries(redis_lock_test_support INTERFACE redis_lock::redis_lock Threads::Threads)
 
-# For the server "slow" of tests/matrix.sh. That server knows nothing of sanitizers.
+# The library that tests/matrix.sh preloads into the server "slow". That server is not built with a
+# sanitizer, so this library must not be either.
 if(CMAKE_SYSTEM_NAME STREQUAL "Linux")
   add_library(redis_lock_slow_server MODULE EXCLUDE_FROM_ALL slow_server.cpp)
   set_target_properties(redis_lock_slow_server PROPERTIES CXX_STANDARD 17 CXX_EXTENSIONS OFF)

@@ -1,4 +1,4 @@
-# To be sourced: what the scripts under tests/ have in common.
+# Functions and settings that the scripts under tests/ share. Source this file.
 
 heading() { printf '\n=== %s\n' "$*"; }
 
@@ -12,7 +12,7 @@ logged() {
   }
 }
 
-# What most tests need to be built with g++, and to run.
+# The packages needed to build most tests with g++, and to run them.
 test_packages=(g++ cmake ninja-build pkg-config libhiredis-dev redis-server libgtest-dev libgmock-dev catch2)
 
 # build_with_gcc <target>...: builds them in build/gcc.
@@ -22,8 +22,9 @@ build_with_gcc() {
   cmake --build --preset gcc --target "$@"
 }
 
-# For ctest: each program of tests in a few parts, and not each of its tests in a process of its own. Those have a name
-# with a capital, by GoogleTest, or with a space, by Catch2.
+# Options that make ctest run each test program in a few parts, instead of one process per test. The
+# pattern excludes the single tests: GoogleTest's names start with a capital, and Catch2's contain a
+# space.
 in_parts=(--build-config Parts --exclude-regex '^[a-z]+\.[A-Z]| ')
 
 # How many tests run at once. Most spend nearly all of their time waiting for a server or a lease.

@@ -1,4 +1,5 @@
-# To be sourced: packages and systems of other releases of Debian, without installing anything in this one.
+# Functions that unpack packages and systems of other Debian releases, without installing anything
+# on this machine. Source this file.
 
 # Prints the Debian mirror that this machine uses, however it is configured: apt says where it would fetch the index of
 # "main" from.

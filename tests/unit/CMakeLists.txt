@@ -1,10 +1,10 @@
-# Processes, signals and groups of processors as POSIX and Linux have them.
+# These tests need POSIX processes and signals, or the CPU affinity of Linux.
 set(of_posix "")
 if(NOT WIN32)
   set(of_posix process_local_test.cpp sigpipe_test.cpp thread_test.cpp)
 endif()
 
-# What needs no server: the waiting algorithm over an in-memory Redis, and the parts on their own.
+# Tests that need no server: the waiting algorithm on an in-memory Redis, and single components.
 set(sources
   acquire_test.cpp
   callbacks_test.cpp
@@ -36,7 +36,7 @@ set(sources
   wait_monitor_test.cpp
   ${of_posix}
 )
-if(CMAKE_CXX_FLAGS MATCHES "sanitize=thread")  # which sees nothing in tests of one thread
+if(CMAKE_CXX_FLAGS MATCHES "sanitize=thread")  # it finds nothing in single-threaded tests
   foreach(source IN LISTS sources)
     file(STRINGS ${source} threads REGEX "^#include.*(thread|future)")
     if(NOT threads)

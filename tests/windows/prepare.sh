@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds for Windows what the CMake preset "windows" needs, from Debian's source packages, and installs it under
-# build/mingw/root: hiredis 1.2 and GoogleTest. Does nothing where that is done.
+# Builds hiredis 1.2 and GoogleTest for the CMake preset "windows" from Debian's source packages,
+# and installs them under build/mingw/root. Skips a library that is already installed.
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs ctest with the tests of the preset "windows" on wine, and with these arguments. Leaves out what cannot run there
-# (left_out.txt). Beside it runs keeper.py, which starts servers for the tests.
+# Runs the tests of the preset "windows" on wine, except those in left_out.txt. Passes its arguments
+# to ctest. keeper.py runs alongside, and starts the servers for the tests.
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."
@@ -17,5 +17,6 @@ keeper=$!
 trap 'wineserver --kill || true; kill "$keeper"' EXIT
 read -r REDIS_LOCK_TEST_KEEPER <&3
 export REDIS_LOCK_TEST_KEEPER
-# One process of wine serves all tests. A short lease may end while it is busy with another one: what fails runs once more.
+# One wine server handles all tests, and a short lease may expire while that server is busy with
+# another test. So a failed test is repeated once.
 ctest --preset windows --repeat until-pass:2 "$@"

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Runs a program on wine. Its output goes through a file: services that wine starts beside it would keep a pipe open.
-# No debugger: it may end a program that has crashed with the status of success.
+# Runs a program on wine. The output goes through a file, because the services that wine starts
+# would keep a pipe open. The debugger is disabled, because it can make a crashed program exit with
+# 0.
 output=$(mktemp)
 WINEDLLOVERRIDES=winedbg.exe=d wine "$@" >"$output" 2>&1 </dev/null
 status=$?

@@ -1,4 +1,4 @@
-# The program redis-lock: docs/command.md. Needs CLI11 and nlohmann-json (Debian: libcli11-dev nlohmann-json3-dev).
+# The redis-lock command, which docs/command.md describes. It needs Linux, CLI11 and nlohmann-json.
 find_package(CLI11 QUIET)
 find_package(nlohmann_json QUIET)
 set(missing "")
@@ -20,7 +20,8 @@ if(missing)
     message(SEND_ERROR "${message}")
   endif()
   if(REDIS_LOCK_INSTALL)
-    # For those who ask for the program alone. An installation of everything takes what there is, and so does cpack.
+    # Fail only if the component "command" is requested explicitly. A full installation and cpack
+    # install whatever was built.
     install(CODE "message(FATAL_ERROR \"${message}. To do without: cmake -DREDIS_LOCK_BUILD_COMMAND=OFF\")"
       COMPONENT command EXCLUDE_FROM_ALL)
   endif()
@@ -31,7 +32,7 @@ add_executable(redis-lock main.cpp run.cpp guardian.cpp processes.cpp message.cp
   uri_file.cpp waiters.cpp)
 set_target_properties(redis-lock PROPERTIES
   CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF
-  UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0)  # most of the time goes into the headers
+  UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0)  # most of the compile time goes into the headers
 if(TARGET redis_lock::tls)
   target_link_libraries(redis-lock PRIVATE redis_lock::compiled_tls)
 else()
@@ -45,7 +46,8 @@ if(REDIS_LOCK_INSTALL)
   include(GNUInstallDirs)
   include(${PROJECT_SOURCE_DIR}/cmake/packaging/gzipped.cmake)
   gzipped(manual_page "${CMAKE_CURRENT_SOURCE_DIR}/redis-lock.1")
-  # Without the program, its manual page and completion stay away, too: return() leaves the rules of this folder.
+  # If the command was not built, return() skips this folder's remaining install rules, so that the
+  # manual page and the completions are left out too.
   install(CODE "if(NOT EXISTS \"$<TARGET_FILE:redis-lock>\")
   if(CMAKE_INSTALL_COMPONENT)
     message(FATAL_ERROR \"The program redis-lock is not built yet: cmake --build ${PROJECT_BINARY_DIR}\")
@@ -57,7 +59,7 @@ endif()" COMPONENT command)
   install(FILES "${manual_page}" DESTINATION "${CMAKE_INSTALL_MANDIR}/man1" COMPONENT command)
   install(FILES redis-lock.bash RENAME redis-lock
     DESTINATION "${CMAKE_INSTALL_DATADIR}/bash-completion/completions" COMPONENT command)
-  # Debian's zsh reads another folder for packages, which cpack makes.
+  # Debian's zsh expects the completions of packages in a different folder.
   install(CODE "set(zsh_folder site-functions)
 if(\"\$ENV{DESTDIR}\" MATCHES \"/_CPack_Packages/[^/]*/DEB/\")
   set(zsh_folder vendor-completions)

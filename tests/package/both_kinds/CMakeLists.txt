@@ -1,4 +1,5 @@
-# CMake refuses a program that links the definitions of both kinds. That needs no hiredis with TLS.
+# CMake rejects a program that links both compiled and compiled_tls. The test works even if hiredis
+# has no TLS.
 cmake_minimum_required(VERSION 3.22)
 project(both_kinds LANGUAGES CXX)
 

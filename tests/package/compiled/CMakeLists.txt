@@ -2,10 +2,10 @@
 cmake_minimum_required(VERSION 3.22)
 project(compiled LANGUAGES CXX)
 
-# The warnings of this project are for its own files, however many it wants.
+# This project's warnings must not apply to the library's code.
 add_compile_options(-Werror -Wall -Wextra -Wconversion -Wshadow -Wold-style-cast -Wnon-virtual-dtor -Wswitch-enum
   $<$<CXX_COMPILER_ID:GNU>:-Weffc++>)
-# So are its tools, which stop the build here.
+# This project's linters must not run on the library's code. If one does, the build fails.
 foreach(tool IN ITEMS CLANG_TIDY CPPCHECK CPPLINT)
   set(CMAKE_CXX_${tool} "${CMAKE_COMMAND};-E;false")
 endforeach()
@@ -18,7 +18,7 @@ if(NOT looks_for_modules STREQUAL "OFF")
   message(SEND_ERROR "from CMake 3.28 on, redis_lock::compiled needs clang-scan-deps")
 endif()
 
-# user(<target> <standard> [<property> <value>]...): a program that links them.
+# user(<target> <standard> [<property> <value>]...): adds a program that links redis_lock::compiled.
 function(user target standard)
   add_executable(${target} main.cpp other.cpp)
   set_target_properties(${target} PROPERTIES CXX_STANDARD ${standard} CXX_STANDARD_REQUIRED ON ${ARGN})
@@ -33,7 +33,7 @@ user(unity_without_rtti 20 UNITY_BUILD ON COMPILE_OPTIONS -fno-rtti)
 user(sanitized 17 COMPILE_OPTIONS -fsanitize=address,undefined)
 target_link_options(sanitized PRIVATE -fsanitize=address,undefined)
 
-# Libraries that use them: a shared one keeps them to itself. Both can be exported.
+# Two libraries that link redis_lock::compiled, the shared one privately. Both can be exported.
 add_library(shared SHARED other.cpp)
 target_link_libraries(shared PRIVATE redis_lock::compiled)
 add_executable(user_of_shared user_of_shared.cpp)

@@ -1,9 +1,9 @@
-# A hiredis that is built along with the project, while the system has another one: its own headers are used.
-#   OPTIONS: of FetchContent_Declare
+# If the project builds its own hiredis, redis_lock uses those headers, not the system's.
+#   OPTIONS: further arguments for FetchContent_Declare
 cmake_minimum_required(VERSION 3.22)
 project(fetched_hiredis LANGUAGES CXX)
 
-# What hiredis 1.4.1 has, as far as it is looked at.
+# A stand-in for the source of hiredis 1.4.1, with only the parts that CMake reads.
 set(source "${CMAKE_CURRENT_BINARY_DIR}/any name")
 file(WRITE "${source}/hiredis.h" "
 #define HIREDIS_MAJOR 1

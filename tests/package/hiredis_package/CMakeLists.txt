@@ -1,10 +1,11 @@
-# Findhiredis takes the hiredis that hiredis_DIR names, also if it is of another major version than the oldest
-# that is accepted, and if CMAKE_PREFIX_PATH leads to another one. tls.cmake takes the hiredis_ssl beside it.
+# Findhiredis uses the hiredis that hiredis_DIR names, even if its major version differs from the
+# requested minimum, or if CMAKE_PREFIX_PATH leads to another hiredis. tls.cmake uses the matching
+# hiredis_ssl.
 cmake_minimum_required(VERSION 3.22)
 project(hiredis_package LANGUAGES NONE)
 include(CMakePackageConfigHelpers)
 
-# What hiredis 1.4.1 installs, as far as it is looked at.
+# A stand-in for an installed hiredis 1.4.1, with only the parts that CMake reads.
 set(prefix "${CMAKE_CURRENT_BINARY_DIR}/prefix")
 set(hiredis_DIR "${prefix}/lib/cmake/hiredis")
 write_basic_package_version_file("${hiredis_DIR}/hiredis-config-version.cmake"

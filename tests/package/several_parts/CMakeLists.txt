@@ -1,6 +1,6 @@
-# A build that has redis_lock as a folder, while other parts of it call find_package(redis_lock): they get the targets of the folder,
-# or those of an installed copy if they come before it.
-#   INSTALLED: the prefix of that copy; none: there is none, as CMake 3.24 and later need none
+# A project that adds redis_lock as a subdirectory, while other parts call find_package(redis_lock).
+# Parts that come after the subdirectory get its targets. Earlier parts get an installed copy.
+#   INSTALLED: the prefix of the installed copy. CMake 3.24 and later also work without one.
 cmake_minimum_required(VERSION 3.22)
 project(several_parts LANGUAGES CXX)
 

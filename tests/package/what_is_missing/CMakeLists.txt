@@ -1,9 +1,9 @@
-# What find_package(redis_lock) says where it does not find what it is asked for. It leaves nothing behind then, so that the
-# project can do without, or take another copy.
+# Tests the messages of a find_package(redis_lock) that fails. Such a call must define nothing, so
+# that the project can continue without the library, or use another copy.
 cmake_minimum_required(VERSION 3.22)
 project(what_is_missing LANGUAGES C)
 
-# expect_missing(<text>...): the latest find_package found nothing, and says why in these words.
+# expect_missing(<text>...): checks that the last find_package() failed with these texts.
 function(expect_missing)
   if(redis_lock_FOUND)
     message(SEND_ERROR "found, though this was expected to be missing: ${ARGN}")

@@ -1,4 +1,4 @@
-# An overlay port that stands in the project's own tree, and packages that tree:
+# An overlay port that packages the source tree in which it lives:
 #   vcpkg install redis-lock --overlay-ports=<redis_lock>/cmake/packaging/vcpkg
 vcpkg_check_linkage(ONLY_STATIC_LIBRARY)  # the library that pkg-config names
 get_filename_component(SOURCE_PATH "${CURRENT_PORT_DIR}/../../../.." ABSOLUTE)
@@ -13,7 +13,7 @@ vcpkg_cmake_configure(
 )
 vcpkg_cmake_install()
 
-# vcpkg expects files for pkg-config that name a library beside that library.
+# If a pkg-config file names a library, vcpkg expects the file next to that library.
 foreach(prefix IN ITEMS "${CURRENT_PACKAGES_DIR}" "${CURRENT_PACKAGES_DIR}/debug")
   if(EXISTS "${prefix}/share/pkgconfig")  # a triplet may leave out the debug build
     file(RENAME "${prefix}/share/pkgconfig" "${prefix}/lib/pkgconfig")
