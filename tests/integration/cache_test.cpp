@@ -671,6 +671,29 @@ TEST_F(CacheInTrouble, KeepsToMaxWaitBesideAThreadThatHasNoLimit) {
   EXPECT_EQ(unlimited.get(), "slow");
 }
 
+TEST(CacheComputation, IsNotPostponedByLaterCallersWithAShorterMaxWait) {
+  using redis_lock::detail::FunctionRef;
+  using redis_lock::detail::SharedValue;
+  const auto run = [](SharedValue& caller, milliseconds max_wait, const auto& compute) {
+    const auto holds_lock = [] { return false; };
+    return caller.compute_or_await(redis_lock::detail::Time::clock::now(),
+                                   FunctionRef<bool()>{holds_lock}, max_wait,
+                                   FunctionRef<std::string()>{compute});
+  };
+  for (const auto& waits :
+       {std::pair<milliseconds, milliseconds>{1h, 1ms}, {1h, 0ms}, {redis_lock::no_expiry, 1ms}}) {
+    SharedValue earlier{"overtaken"};
+    std::future<std::string> own;
+    SharedValue later{"overtaken"};
+    (void)run(later, waits.second, [&] {
+      own = in_background(
+          [&] { return run(earlier, waits.first, [] { return std::string{"own"}; }); });
+      EXPECT_EQ(own.wait_for(soon), std::future_status::ready);
+      return std::string{"late"};
+    });
+  }
+}
+
 TEST_F(CacheInTrouble, LetsOneCallerOfAProcessCompute) {
   redis_lock::CacheTerms terms{1500ms, redis_lock::CacheTerms::WhenAway::compute};
   for (const bool is_away : {false, true}) {

@@ -2,13 +2,16 @@
 
 // How the callers of one process share a Cache value that is missing in Redis.
 
+#include <algorithm>
 #include <condition_variable>
 #include <cstddef>
+#include <cstdint>
 #include <map>
 #include <memory>
 #include <mutex>
 #include <new>
 #include <string>
+#include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/gate.hpp>
@@ -67,13 +70,14 @@ class SharedValue : Pinned {
     const std::lock_guard guard{table_.mutex};
     entry_ = table_.entries.try_emplace(identity).first;
     ++entry_->second.caller_count;
+    arrival_number_ = ++entry_->second.arrival_count;
   }
   ~SharedValue() {
     const std::lock_guard guard{table_.mutex};
     auto& entry = entry_->second;
-    if (is_counted_as_computing_) {
-      --entry.computing_callers;
-      if (has_zero_wait_) --entry.computing_with_zero_wait;
+    if (const auto own = std::find(entry.computing.begin(), entry.computing.end(), this);
+        own != entry.computing.end()) {
+      entry.computing.erase(own);
       entry.computation_ended.notify_all();
     }
     if (--entry.caller_count == 0) table_.entries.erase(entry_);
@@ -82,12 +86,9 @@ class SharedValue : Pinned {
   [[nodiscard]] Queue& queue() const noexcept { return entry_->second.queue; }
 
   /// Returns the value for a call that began at `called`, either from another caller's computation
-  /// or from `compute`. Call it at most once. This caller computes if any of the following holds:
+  /// or from `compute`. Call it at most once. This caller computes in either of two cases:
   ///
-  /// - No other computation of the value is running.
-  /// - `max_wait` is positive, and the latest computation has outlasted it.
-  /// - `max_wait` is not positive, and no other caller with such a `max_wait` is computing. Without
-  ///   the second condition, all callers that do not wait would compute at the same time.
+  /// - No computation is running that this caller awaits: see awaits_until().
   /// - `holds_lock()` returns true, so that this caller has to store the value.
   ///
   /// If `compute` throws, its caller gets the exception, and the next caller computes.
@@ -96,41 +97,50 @@ class SharedValue : Pinned {
                                              const FunctionRef<std::string()>& compute) {
     auto& entry = entry_->second;
     const bool began_with_lock = holds_lock();
-    has_zero_wait_ = max_wait <= max_wait.zero();
-    const auto& awaited_count =
-        has_zero_wait_ ? entry.computing_with_zero_wait : entry.computing_callers;
+    max_wait_ = std::max(max_wait, milliseconds::zero());
     std::unique_lock guard{table_.mutex};
     while (!began_with_lock) {
       if (const auto value = entry.latest_computed.value_for(called)) {
         guard.unlock();  // other callers need not wait for the copy
         return *value;
       }
-      const auto give_up_at = has_zero_wait_ ? never : after(entry.latest_began_at, max_wait);
-      if (awaited_count == 0 || Time::clock::now() >= give_up_at) break;
+      auto give_up_at = Time::min();
+      for (const auto* other : entry.computing)
+        give_up_at = std::max(give_up_at, awaits_until(*other));
+      if (Time::clock::now() >= give_up_at) break;
       entry.computation_ended.wait_until(guard, clamp_for_wait(give_up_at));
     }
-    const auto begun = Time::clock::now();
-    entry.latest_began_at = begun;
-    ++entry.computing_callers;
-    if (has_zero_wait_) ++entry.computing_with_zero_wait;
-    is_counted_as_computing_ = true;
+    began_computing_at_ = Time::clock::now();
+    entry.computing.push_back(this);
     guard.unlock();
     auto value = compute();
     // Every writer of the source holds the lock, so under the lock the source has not changed.
-    const auto fresh_as_of = began_with_lock && holds_lock() ? Time::clock::now() : begun;
+    const auto fresh_as_of =
+        began_with_lock && holds_lock() ? Time::clock::now() : began_computing_at_;
     guard.lock();
     entry.latest_computed.store_if_newer(value, fresh_as_of);
     return value;
   }
 
  private:
+  /// Returns the time until which this caller waits for the running computation of `other`.
+  [[nodiscard]] Time awaits_until(const SharedValue& other) const {
+    // Callers that do not wait still await each other, or they would all compute at the same time.
+    if (max_wait_ == milliseconds::zero())
+      return other.max_wait_ == max_wait_ ? never : Time::min();
+    // Later callers with a shorter max_wait may keep overtaking this one, and keep failing. If each
+    // of them restarted the wait, it would never end.
+    const bool has_overtaken =
+        other.arrival_number_ > arrival_number_ && other.max_wait_ < max_wait_;
+    return has_overtaken ? Time::min() : after(other.began_computing_at_, max_wait_);
+  }
+
   /// What the callers of one value share. Table::mutex guards all but `queue`.
   struct Entry {
     std::size_t caller_count = 0;  // the last one erases the entry
     Queue queue;
-    std::size_t computing_callers = 0;         // the number of callers that are computing
-    std::size_t computing_with_zero_wait = 0;  // how many computing callers have a max_wait of 0
-    Time latest_began_at{};                    // when the latest computation began
+    std::uint64_t arrival_count = 0;            // the number of callers that have ever joined
+    std::vector<const SharedValue*> computing;  // the callers that are computing
     Result latest_computed;
     std::condition_variable computation_ended;
   };
@@ -141,8 +151,10 @@ class SharedValue : Pinned {
 
   Table& table_ = process_singleton<Table>();
   std::map<std::string, Entry>::iterator entry_;
-  bool is_counted_as_computing_ = false;  // this caller is counted in Entry::computing_callers
-  bool has_zero_wait_ = false;            // this caller's max_wait is not positive
+  // Other callers read these members while this caller is in Entry::computing.
+  std::uint64_t arrival_number_ = 0;
+  milliseconds max_wait_{};  // never negative
+  Time began_computing_at_{};
 };
 
 }  // namespace redis_lock::detail
