@@ -35,6 +35,26 @@ TEST_F(OverTls, AClusterIsReachedAndAsked) {
   EXPECT_THAT(refusal(endpoint), HasSubstr("certificate"));
 }
 
+TEST_F(OverTls, AMasterAtItsMaxclientsStillServesTheOpenConnections) {
+  auto arguments = shows(own, authority);
+  arguments.insert(arguments.end(), {"--cluster-enabled", "yes", "--tls-cluster", "yes"});
+  const RedisServer alone{Transport::tls, arguments};
+  Redis admin{alone.without_tls()};
+  admin.add_slots();
+  auto endpoint = endpoint_of(alone);
+  endpoint.cluster = {{endpoint.host, endpoint.port}};
+  expect_to_work(endpoint);  // waits until the cluster is up
+  endpoint.retry_for = 0ms;
+  const Client client{endpoint};
+  Lock held{client, "held"}, other{client, "other"};
+  held.lock();
+  admin.command("CONFIG", "SET", "maxclients", 1);
+  EXPECT_THAT(message_of<Error>([&] { other.lock(); }),
+              ::testing::AnyOf(HasSubstr("maxclients"), HasSubstr("max number of clients")));
+  held.unlock();
+  EXPECT_NO_THROW(other.lock());
+}
+
 /// A QuorumLock looks for such a reply while other nodes wait for their requests.
 TEST_F(OverTls, CheckingForAPendingReplyDoesNotBlock) {
   namespace detail = redis_lock::detail;

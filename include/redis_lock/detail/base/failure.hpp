@@ -20,6 +20,7 @@ class Failure : public std::runtime_error {
   enum class Kind {
     final,
     transient,        // may succeed on a new connection
+    hang_up,          // the server has closed a connection during its TLS handshake; transient
     redirect,         // a healthy cluster node replies that the keys have moved, or are moving
     write_suspension  // the server refuses writes until it has disk space or memory again
   };
@@ -28,6 +29,7 @@ class Failure : public std::runtime_error {
       : std::runtime_error(text), code_(code), kind_(kind) {}
 
   [[nodiscard]] errc code() const noexcept { return code_; }
+  [[nodiscard]] Kind kind() const noexcept { return kind_; }
   /// Returns a Failure with the same code and kind, and with `text` as its message.
   [[nodiscard]] Failure with_message(const std::string& text) const { return {code_, text, kind_}; }
   /// Returns a deep copy, for passing to another thread. An ordinary copy shares its text, which
@@ -36,7 +38,7 @@ class Failure : public std::runtime_error {
   /// Returns whether the operation may succeed if it is retried on a new connection, or after a
   /// redirect.
   [[nodiscard]] bool is_transient() const noexcept {
-    return kind_ == Kind::transient || is_redirect();
+    return kind_ == Kind::transient || kind_ == Kind::hang_up || is_redirect();
   }
   [[nodiscard]] bool is_redirect() const noexcept { return kind_ == Kind::redirect; }
   /// Returns whether the cause may end, even if that takes longer than retry_for. After such a

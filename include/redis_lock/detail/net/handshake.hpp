@@ -180,13 +180,16 @@ using TlsSettings = std::shared_ptr<SSL_CTX>;
     return {errc::connection_failed, "TLS: the certificate of \"" + name + "\" was refused: " +
                                          ::X509_verify_cert_error_string(verdict)};
   }
-  if (complaint.from_peer || complaint.hung_up) return failure_of(complaint);
-  if (!complaint.text.empty()) {
+  if (complaint.from_peer) return failure_of(complaint);
+  if (!complaint.text.empty() && !complaint.hung_up) {
     return {errc::connection_failed,
             "TLS: " + complaint.text + "; does the server speak TLS on this port?"};
   }
-  const auto text = error != 0 ? system::message_of(error) : "the server closed the connection";
-  return {errc::connection_failed, "TLS: " + text, Failure::Kind::transient};
+  const auto text = error != 0 && !complaint.hung_up ? system::message_of(error)
+                                                     : "the server closed the connection";
+  // A server at its limit hangs up before the handshake, and so cannot send its usual error.
+  return {errc::connection_failed, "TLS: " + text + "; has the server reached its maxclients?",
+          Failure::Kind::hang_up};
 }
 
 /// Performs the TLS handshake on a new connection, and then checks that the server has accepted our

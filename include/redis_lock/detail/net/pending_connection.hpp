@@ -191,7 +191,7 @@ class PendingConnection : Pinned {
   [[nodiscard]] Failure with_context(Failure failure) const {
     if (state_ == State::setup)
       failure = failure.with_message(without_secrets(failure.what(), endpoint_));
-    if (may_succeed_after_reload(failure))
+    if (!failure.is_transient() && may_succeed_after_reload(failure))
       failure = {failure.code(), failure.what(), Failure::Kind::transient};
     if (purpose_ == Purpose::master) return topology_.on_connect_failure(server_, failure);
     if (purpose_ == Purpose::ask_target) return topology_.ask_target_failed(server_, failure);

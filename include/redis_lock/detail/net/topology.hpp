@@ -140,6 +140,9 @@ class Topology : Pinned {
   /// is only a limit on the number of connections.
   [[nodiscard]] Failure on_connect_failure(const Address& server, const Failure& failure) {
     auto error = with_server_name(role_of_server(), server, failure);
+    // A proxy in front of a crashed master hangs up too, so check for a failover in the background.
+    // With Sentinel, each new connection does that anyway.
+    if (is_cluster() && failure.kind() == Failure::Kind::hang_up) (void)start_discovery();
     // The server is still the right one, and callers must go on using its idle connections.
     if (is_connection_limit(failure)) return error;
     mark_suspect(server);

@@ -216,10 +216,12 @@ inline constexpr const char* descriptor_limit_message{
     "Too many open files: the process has reached its limit of descriptors (ulimit -n)"};
 
 /// Returns whether a connection failed only because of a limit on the number of connections: the
-/// process has run out of descriptors, or the server has reached its maxclients.
+/// process has run out of descriptors, or the server has reached its maxclients. Over TLS, a hang-up
+/// is the only sign of that.
 [[nodiscard]] inline bool is_connection_limit(const Failure& failure) {
   const std::string_view text{failure.what()};
-  return text.find(descriptor_limit_message) != text.npos ||
+  return failure.kind() == Failure::Kind::hang_up ||
+         text.find(descriptor_limit_message) != text.npos ||
          text.find("ERR max number of clients") != text.npos;
 }
 

@@ -48,7 +48,7 @@ class NodeHealth final : public ReplyObserver {
   /// failing, keeps the time since which it has been.
   void record_failure(RequestKind request, const Failure& failure) noexcept {
     record_failure(request, failure.code(), failure.what(),
-                   failure.is_transient() ? Failure::Kind::transient : Failure::Kind::final);
+                   failure.is_transient() ? failure.kind() : Failure::Kind::final);
   }
   /// Records the latest failure of this kind of request, from its parts, so that the caller need
   /// not construct a Failure. If that kind was already failing, keeps the time since which it has
@@ -73,7 +73,7 @@ class NodeHealth final : public ReplyObserver {
     failures_[index_of(request)].reset();
     if (request == RequestKind::release) failures_[index_of(RequestKind::extend)].reset();
     for (auto& failure : failures_) {
-      if (request == RequestKind::vote && failure && failure->kind == Failure::Kind::transient)
+      if (request == RequestKind::vote && failure && failure->kind != Failure::Kind::final)
         failure.reset();
     }
     has_failures_ = std::any_of(failures_.begin(), failures_.end(),
