@@ -128,6 +128,38 @@ TEST_F(QuorumStates, AreNotCappedByTheUnansweredExtensionForOneThatJoins) {
   EXPECT_GT(leases.rule().held_until(), start + 59s);
 }
 
+TEST_F(QuorumStates, DoNotDescribeAnUnreachableNodeByItsEarlierReply) {
+  leases.start_extension(3s, start + 100ms);
+  EXPECT_EQ(leases.describe_result(0), "has it");
+  for (const auto state : {QuorumState::Reachability::down, QuorumState::Reachability::slow}) {
+    leases.set_reachability(0, state, {});
+    EXPECT_EQ(leases.describe_result(0), "");
+  }
+  leases.on_overdue(1);
+  EXPECT_EQ(leases.describe_result(1), "has not replied yet");
+}
+
+TEST_F(QuorumStates, AskANodeAgainThatHasRefusedAnEarlierOperation) {
+  const auto now = start + 100ms;
+  leases.start_extension(3s, now);
+  for (const bool releases : {false, true}) {
+    for (int i = 0; i < 2; ++i) leases.on_failure(0, leases.take_request(0, now), true, now);
+    ASSERT_TRUE(leases.majority_needs_failed_nodes());
+    releases ? leases.start_release(now) : leases.start_extension(3s, now);
+    leases.set_reachability(0, QuorumState::Reachability::connecting, {});
+    EXPECT_FALSE(leases.majority_needs_failed_nodes());
+  }
+}
+
+TEST_F(QuorumStates, StayExtendedIfANodeRefusesAFurtherRequest) {
+  leases.start_extension(3s, start + 100ms);
+  answer(1, leases.take_request(1, start + 100ms), grant, start + 101ms);
+  answer(2, leases.take_request(2, start + 100ms), grant, start + 101ms);
+  leases.on_failure(1, leases.take_request(1, start + 130ms), true, start + 131ms);
+  answer(0, leases.take_request(0, start + 200ms), grant, start + 201ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
+}
+
 TEST_F(QuorumStates, AreNotLostIfTheCopyOfARefusedReleaseHasFreedThem) {
   leases.start_release(start + 100ms);
   leases.on_failure(0, leases.take_request(0, start + 100ms), true, start + 101ms);

@@ -79,7 +79,11 @@ class QuorumState : Pinned {
     extension_kind_ = kind;
     operation_began_at_ = now;
     requested_lease_end_ = after(now, lease);
-    for (auto& node : nodes_) node.retry_at = std::min(node.retry_at, now);
+    for (auto& node : nodes_) {
+      node.retry_at = std::min(node.retry_at, now);
+      // The failures of earlier operations must not make extend() give up on a node unasked.
+      if (kind == Extension::exact && node.key.exists()) node.backoff = {};
+    }
   }
   /// Stops sending the latest extension to further nodes, because it was reported as failed.
   void abandon_extension() {
@@ -97,6 +101,7 @@ class QuorumState : Pinned {
       if (nodes_[i].is_set_pending()) nodes_[i].abandon_key();
       rule_.on_unanswered(i);
       nodes_[i].retry_at = now;
+      nodes_[i].backoff = {};
     }
   }
 
@@ -251,12 +256,17 @@ class QuorumState : Pinned {
     };
     if (releases_everywhere_ && is_majority(has_answered_release)) return ScriptResult::ok;
     if (rule_.held_without_gap_until() < operation_began_at_) return std::nullopt;
-    const auto is_extended = [this](const NodeView& node) {
+    if (phase_ == Phase::released) return ScriptResult::ok;
+    const auto is_confirmed = [this](const NodeView& node) {
       return rule_.counts_toward_majority(node.key) &&
-             node.key.confirmed_at() >= operation_began_at_ && node.last_result == ScriptResult::ok;
+             node.key.confirmed_at() >= operation_began_at_;
     };
-    return phase_ == Phase::released || is_majority(is_extended) ? ScriptResult::ok
-                                                                 : ScriptResult::not_expirable;
+    if (!is_majority(is_confirmed)) return std::nullopt;  // a key has vanished since its reply
+    // A request that fails after the confirmation clears `last_result`, but undoes nothing.
+    const auto is_extended = [&](const NodeView& node) {
+      return is_confirmed(node) && node.last_result != ScriptResult::not_expirable;
+    };
+    return is_majority(is_extended) ? ScriptResult::ok : ScriptResult::not_expirable;
   }
   /// Returns whether the latest start_extension() or start_release() can be confirmed by a majority
   /// of the keys only by retrying nodes that have failed.
@@ -285,7 +295,14 @@ class QuorumState : Pinned {
   [[nodiscard]] std::string_view describe_result(std::size_t i) const {
     constexpr std::array<std::string_view, 4> words{"has it", "has another holder",
                                                     "has it without expiry", "has no such key"};
-    const auto result = nodes_[i].last_result;
+    const auto& node = nodes_[i];
+    const auto result = node.last_result;
+    // A node that cannot be reached still has the result of an earlier operation.
+    if (result && phase_ >= Phase::held && !node.is_responsive()) {
+      const bool has_failed =
+          node.reachability == Reachability::down || node.reachability == Reachability::slow;
+      return has_failed ? "" : "has not replied yet";
+    }
     if (result == ScriptResult::ok && phase_ == Phase::no_majority) return "granted it";
     return result ? words[static_cast<std::size_t>(*result)] : std::string_view{};
   }
