@@ -206,7 +206,8 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
 
   /// Returns the time at which owns_lock() becomes false unless the lease is extended. Until then
   /// no other holder can have the lock. Returns time_point::max() if the lock has no expiry, and
-  /// time_point::min() if it is not held. No I/O.
+  /// time_point::min() if it is not held. Between a loss and unlock(), returns a time that is no
+  /// later than the discovery of that loss. No I/O.
   ///
   /// The time is the end of the lease, counted from before the lease was requested, less 1 % and
   /// 2 ms. This margin covers client and server clocks that drift apart, or are slewed, by up to 1

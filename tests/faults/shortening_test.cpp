@@ -80,6 +80,17 @@ TEST_P(ShorteningExtension, IsRetriedWhileRedisRefusesIt) {
   EXPECT_NO_THROW(extension.get());
 }
 
+TEST_P(ShorteningExtension, ThatFindsTheKeyGoneEndsTheLeaseImmediately) {
+  while_held(leased_for(1h), [&](auto& lock) {
+    const auto before = steady_clock::now();
+    servers.command("DEL", servers.key());
+    EXPECT_EQ(start_extend(lock, 10min).get(), errc::lease_lost);
+    const auto end = lock.expires_at();
+    EXPECT_LE(end, steady_clock::now());
+    EXPECT_GT(end, before - 1s) << "callers subtract from this time, so it must not be min()";
+  });
+}
+
 using AutomaticRenewal = ShorteningExtension;
 INSTANTIATE_TEST_SUITE_P(, AutomaticRenewal,
                          Values(Role::lock, Role::quorum, Role::writer, Role::permit), by_role);

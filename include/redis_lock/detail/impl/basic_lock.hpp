@@ -2,6 +2,7 @@
 
 // Definitions of basic_lock.hpp: the members that all lock classes have in common.
 
+#include <algorithm>
 #include <chrono>
 #include <memory>
 #include <optional>
@@ -165,7 +166,7 @@ template <class Backend>
 std::chrono::steady_clock::time_point BasicLock<Backend>::expires_at() const noexcept {
   const auto lease = state_->held_lease();
   if (!lease) return std::chrono::steady_clock::time_point::min();
-  return detail::to_steady(lease->owned_until());
+  return detail::to_steady(std::min(lease->owned_until(), lease->loss_recorded_at()));
 }
 
 template <class Backend>
