@@ -198,6 +198,55 @@ TEST_F(ReservedConnection, OutlivesARefusalOfAllWrites) {
   EXPECT_NO_THROW(held.extend());
 }
 
+TEST_F(ReservedConnection, IsKeptFromTheGrantOn) {
+  for (const std::string limit : {"", "&max_idle=0"}) {
+    for (const bool is_async : {false, true}) {
+      SCOPED_TRACE(limit + (is_async ? " async" : " blocking"));
+      Proxy balancer{server.endpoint()};
+      Lock held{balancer.uri("retry_for=0&command_timeout=10s" + limit), unique_name(),
+                leased_for(60s)};
+      ASSERT_TRUE(is_async ? acquire_by_callback(held, soon) : held.try_lock());
+      balancer.refuse_connections();
+      redis.say("CONFIG SET min-replicas-to-write 1");
+      EXPECT_THROW(held.guarded_set("result", "1"), Error);
+      redis.say("CONFIG SET min-replicas-to-write 0");
+      EXPECT_NO_THROW(held.extend());
+    }
+  }
+}
+
+/// Otherwise the other call would reserve its new connection, which the server never accepts.
+TEST_F(ReservedConnection, IsTheOneThatTheHolderIsUsing) {
+  const FakeServer silent{FakeServer::silence()};
+  Proxy balancer{server.endpoint()};
+  const Client client{balancer.uri("command_timeout=10s&retry_for=0")};
+  Lock held{client, "held", leased_for(60s)}, other{client, "other"};
+  held.lock();
+  balancer.lead_to(silent.endpoint());
+  balancer.hold("EVAL");
+  auto write = in_background([&] { held.guarded_set("result", "1"); });
+  EXPECT_TRUE(eventually([&] { return balancer.holds(); }));
+  EXPECT_THROW((void)other.try_lock_for(10ms), Error);
+  balancer.deliver_held();
+  write.get();
+  EXPECT_THROW((void)other.try_lock_for(10ms), Error) << "it must not get the holder's connection";
+  EXPECT_NO_THROW(held.extend());
+  balancer.lead_to(server.endpoint());
+  balancer.drop_connections();
+}
+
+TEST_F(ReservedConnection, IsNotTakenByAQuorumLock) {
+  const RedisServer second, third;
+  const Client client{server.uri()};
+  Lock held{client, "held", leased_for(60s)};
+  held.lock();
+  allow_connections(1);
+  QuorumLock quorum{{client, Client{second.uri()}, Client{third.uri()}}, "quorum"};
+  quorum.lock();
+  EXPECT_TRUE(eventually([&] { return redis.info("rejected_connections") > 0; }));
+  EXPECT_FALSE(redis.exists("lock:quorum"));
+}
+
 /// The stall is far shorter than command_timeout. It cuts off a short call, and a renewal.
 TEST_F(ReservedConnection, OutlivesTimeoutsThatDeadlinesBringForward) {
   const Client client{server.uri("command_timeout=60s")};

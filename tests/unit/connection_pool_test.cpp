@@ -170,6 +170,31 @@ TEST_F(PoolRules, ANewConnectionReplacesOneIdleConnectionButNotTheReservedOne) {
   EXPECT_TRUE(has_idle(Choice::reserved));
 }
 
+TEST_F(PoolRules, AHolderKeepsItsLastConnectionWhenRoomIsMade) {
+  const auto hold = pool.count_held_lock();
+  for (int i = 0; i < 2; ++i) pool.give_back(open_working());
+  pool.make_room_for_new_connection(0);
+  EXPECT_FALSE(has_idle(Choice::unreserved)) << "the other one has made room";
+  EXPECT_TRUE(has_idle(Choice::reserved));
+}
+
+TEST_F(PoolRules, AHolderKeepsItsLastConnectionAfterAnEarlyTimeoutOfASibling) {
+  const auto hold = pool.count_held_lock();
+  pool.give_back(open_working());
+  time_out(open_working(), 0s);
+  EXPECT_TRUE(has_idle(Choice::reserved));
+}
+
+TEST_F(PoolRules, AHolderKeepsItsLastConnectionAfterARefusalUnlessItIsUseless) {
+  const auto hold = pool.count_held_lock();
+  for (const auto* const text : {"READONLY", "ERR max number of clients reached"}) {
+    refuse(open_working(), text);
+    EXPECT_FALSE(has_idle(Choice::any)) << text;
+  }
+  refuse(open_working(), "NOREPLICAS");
+  EXPECT_TRUE(has_idle(Choice::reserved));
+}
+
 TEST_F(PoolRules, ARefusalOfAllWritesCountsOnlyIfANewConnectionDoesBetter) {
   reserve_and_wait();
   for (const auto* const text : {"NOREPLICAS", "BUSY", "LOADING"}) {

@@ -47,7 +47,7 @@ namespace redis_lock::detail {
 ///   - It is not reserved, and has been idle for a minute, or more than `max_idle` are idle.
 ///   - It is idle and not reserved, and a caller opens a new connection instead of taking it.
 ///
-/// Three rules govern these cases:
+/// Four rules govern these cases:
 ///
 ///   1. A connection is judged by its own evidence, or by that of a sibling that has worked. A new
 ///      connection that stays silent says nothing about the open ones, because a balancer at its
@@ -60,6 +60,10 @@ namespace redis_lock::detail {
 ///      So if the reserved connection is closed, the long waits on its server start again.
 ///   3. The pool does not grow while it has idle connections that callers pass over, for whatever
 ///      reason. Each new connection replaces one of them: see make_room_for_new_connection().
+///   4. A holder has its connection from the grant on: nothing closes the last usable connection to
+///      its server, unless that connection may lead to an old master. A mark at each grant would
+///      slow down every lock() and unlock(). So a connection is marked as reserved when another
+///      operation takes it, or when the pool would otherwise close it: see spare_for_holders().
 ///
 /// Four other parts also end connections, which the pool then finds unusable:
 ///
@@ -129,7 +133,11 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     const auto fits = [&](const Connection& one) {
       return !one.is_reserved() && (server == Address{} || one.server() == server);
     };
-    const auto replaced = idle_.take(fits).connection;
+    auto replaced = idle_.take(fits).connection;
+    while (replaced && spare_for_holders(*replaced)) {
+      give_back(std::move(replaced));
+      replaced = idle_.take(fits).connection;
+    }
     if (!replaced) return;
     (void)read_arrived_replies(*replaced);
     resend(replaced->take_unanswered_releases());
@@ -153,11 +161,13 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
                      !is_early || !reservations_.are_needed());
 
     // The server never accepted this connection, so no wait has depended on it.
-    if (is_connection_limit(failure)) reservations_.forget(failed);
+    const bool is_turned_away = is_connection_limit(failure);
+    if (is_turned_away) reservations_.forget(failed);
     const bool is_blameless = is_timeout ? is_early : failed.usable() && !is_from_replica(failure);
+    if (is_blameless && !is_turned_away && spare_for_holders(failed)) return;
     // The mark makes give_back() close the connection. An unreserved connection that is already
     // unusable is closed anyway, and must stay in sync so that a release can follow its attempt.
-    if (failed.is_reserved() ? !is_blameless : failed.usable()) failed.mark_unusable();
+    if (failed.is_reserved() || failed.usable()) failed.mark_unusable();
   }
   /// Returns whether `failed` is the reserved connection, and `failure` may mean that it leads to a
   /// former master while its address leads to the new one. The server may also just be unwell for a
@@ -185,6 +195,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     const bool is_closing = connection->is_half_closed() && connection->is_in_sync();
     if (!is_closing && !may_stay_pooled(*connection)) return close(std::move(connection));
     if (!connection->is_reserved()) reservations_.forget(*connection);  // its wait is over
+    if (max_idle_may_close_last_) spare_for_holders(*connection);
     connection->end_operation();
     const bool needs_draining = is_closing || connection->has_pending_releases();
     const bool frees_reserved = connection->is_reserved() && connection->usable();
@@ -196,9 +207,15 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   } catch (const std::exception&) {  // out of memory: the connection is closed
   }
 
-  /// Counts one more held lock, until the result is destroyed. Reserves no connection itself.
-  [[nodiscard]] Reservations::Hold count_held_lock() noexcept {
-    return reservations_.count_held_lock();
+  struct EndHold {
+    void operator()(ConnectionPool* pool) const noexcept { pool->end_hold(); }
+  };
+  /// A lock that the Client holds. Reservations are needed until the Hold is reset or destroyed.
+  using Hold = std::unique_ptr<ConnectionPool, EndHold>;
+  /// Counts one more held lock. Call it before the connection of the grant is given back.
+  [[nodiscard]] Hold count_held_lock() noexcept {
+    reservations_.add_hold();
+    return Hold{this};
   }
   /// Makes `connection`, which the caller has taken or opened, the reserved one if the Client needs
   /// one and has none to that server. Returns whether it did. A caller that may wait must then give
@@ -293,7 +310,11 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
       return idle.since <= used_by && idle.connection->server() == connection.server() &&
              (includes_reserved || !idle.connection->is_reserved());
     };
-    for (auto& idle : idle_.take_all(is_sibling)) close(std::move(idle.connection));
+    auto siblings = idle_.take_all(is_sibling);
+    for (auto idle = siblings.rbegin(); idle != siblings.rend(); ++idle) {  // the newest first
+      const bool is_spared = !includes_reserved && spare_for_holders(*idle->connection);
+      is_spared ? put_back(std::move(*idle)) : close(std::move(idle->connection));
+    }
   }
   void resend(ReleaseList releases) const noexcept override {
     if (releases.first()) hooks_.resend(std::move(releases));
@@ -363,6 +384,29 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   }
 
   // The reserved connection.
+
+  /// Applies rule 4 to a connection that may be about to be closed. Returns whether it is the reserved
+  /// one, which it becomes if it works, and its server needs one.
+  bool spare_for_holders(Connection& connection) {
+    if (connection.duty() != Connection::Duty::none) return connection.is_reserved();
+    return reservations_.are_needed() &&
+           !reservations_.has_reserved_connection(connection.server()) &&
+           !connection.is_ask_target() && connection.usable() &&
+           is_open_after_reading(connection) && reserve_if_needed(connection);
+  }
+  /// Counts one held lock less. After the last one, `max_idle` applies to all connections again.
+  void end_hold() noexcept try {
+    reservations_.remove_hold();
+    if (!max_idle_may_close_last_) return;
+    const auto is_unneeded = [&](const Idle& idle) {
+      return idle.connection->is_reserved() && !reservations_.are_needed();
+    };
+    for (auto& idle : idle_.take_all(is_unneeded)) {
+      reservations_.forget(*idle.connection);
+      idle_.add(std::move(idle));
+    }
+  } catch (const std::exception&) {  // out of memory: the idle timeout closes them
+  }
 
   /// Takes the reserved connection to `server`, if it is idle and ready for a request.
   [[nodiscard]] std::unique_ptr<Connection> take_reserved(const Address& server) {
@@ -443,6 +487,11 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
 
   const Topology& topology_;
   const milliseconds command_timeout_ = topology_.endpoint().command_timeout;
+  /// Whether `max_idle` can close the last idle connection to a server. The servers of a cluster
+  /// share that limit.
+  const bool max_idle_may_close_last_ = topology_.is_cluster()
+                                            ? topology_.endpoint().max_idle != Endpoint{}.max_idle
+                                            : topology_.endpoint().max_idle == 0;
   Counters& counters_;
   const Hooks hooks_;
   Reservations reservations_;  // outlives the connections

@@ -59,7 +59,8 @@ class OperationRunner final : private Redirector {
         bool takes_idle = false;
         try {
           if (!connection) connection = connect();
-          if (!limits.is_for_holder && pool_.reserve_if_needed(*connection)) {
+          if (limits.reserves_connection && pool_.reserve_if_needed(*connection) &&
+              !limits.is_for_holder) {
             pool_.give_back(std::exchange(connection, nullptr));
             connection = take_idle();
             if (!connection) connection = connect();
@@ -68,7 +69,8 @@ class OperationRunner final : private Redirector {
           auto result = work(*connection);
           outages_.end(connection->server());
           if (reserved_may_lead_to_old_master) pool_.replace_reserved(*connection);
-          pool_.give_back(std::exchange(connection, nullptr));
+          limits.keeps_connection ? limits.last_connection->swap(connection)
+                                  : pool_.give_back(std::exchange(connection, nullptr));
           return result;
         } catch (const Failure& failure) {
           if (connection) pool_.report_failure(*connection, failure);

@@ -82,6 +82,7 @@ class ReleaseOutbox : Pinned {
     auto& outages = runner_.outages();
     std::unique_ptr<Connection> last;
     limits.last_connection = &last;
+    limits.reserves_connection = false;
     PendingRelease release{target, never};
     const auto run = [&](Connection& connection) {
       return release.send_for_result(connection, commands);

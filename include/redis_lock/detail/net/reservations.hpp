@@ -6,7 +6,6 @@
 #include <atomic>
 #include <cstddef>
 #include <functional>
-#include <memory>
 #include <mutex>
 #include <utility>
 #include <vector>
@@ -22,20 +21,9 @@ namespace redis_lock::detail {
 /// that depend on it. ConnectionPool has the rules. This class owns no connection. Safe to share
 /// between threads.
 class Reservations : Pinned {
-  struct EndHold {
-    void operator()(Reservations* reservations) const noexcept { --reservations->holds_and_waits_; }
-  };
-
  public:
-  /// A lock that the Client holds. Reservations are needed until the Hold is reset or destroyed.
-  using Hold = std::unique_ptr<Reservations, EndHold>;
-
-  /// Counts one more held lock, until the result is reset or destroyed. Reserves no connection
-  /// itself.
-  [[nodiscard]] Hold count_held_lock() noexcept {
-    ++holds_and_waits_;
-    return Hold{this};
-  }
+  void add_hold() noexcept { ++holds_and_waits_; }
+  void remove_hold() noexcept { --holds_and_waits_; }
   /// Returns whether connections must be reserved now, which is so while the Client holds a lock or
   /// has a long wait.
   [[nodiscard]] bool are_needed() const noexcept {

@@ -46,6 +46,10 @@ struct OperationLimits {
   /// True if each reply is useful without the others, as in a batch of releases. The failure of an
   /// ASK target then loses only the redirected replies.
   bool has_independent_replies = false;
+  /// True if `last_connection` receives the connection after a success, too.
+  bool keeps_connection = false;
+  /// False for a release, after which the Client usually needs no reserved connection.
+  bool reserves_connection = true;
 };
 
 /// Decides whether and when one operation is retried, and how long each attempt may take to

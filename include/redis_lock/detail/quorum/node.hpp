@@ -121,11 +121,14 @@ class Node : Pinned {
     while (!is_unresponsive_) {
       auto idle = pool_.take(0, ConnectionPool::Choice::unreserved);
       if (!idle) break;
-      if (!is_overdue_after_reading(*idle)) {
+      if (is_overdue_after_reading(*idle)) {
+        set_aside_overdue_connection(std::move(idle));
+      } else if (pool_.reserve_if_needed(*idle)) {  // for a Lock that the same Client holds
+        pool_.give_back(std::move(idle));
+      } else {
         idle->set_observer(health_);
         return idle;
       }
-      set_aside_overdue_connection(std::move(idle));
     }
     return take_new_connection();
   }
