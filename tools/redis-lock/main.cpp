@@ -10,6 +10,7 @@
 #include <iostream>
 #include <memory>
 #include <numeric>
+#include <optional>
 #include <sstream>
 #include <stdexcept>
 #include <string>
@@ -225,22 +226,138 @@ bool has_variable_in_credentials(const redis_lock::Endpoint& endpoint) {
   return credentials.find("${") != credentials.npos;
 }
 
-/// Parses the command line, runs the subcommand, and returns the exit status.
-int dispatch(int argc, char** argv) {
-  // Everything after "--" belongs to the command, and is never an option of redis-lock.
-  char** const end = argv + argc;
-  char** const separator = std::find(argv, end, std::string_view("--"));
-  const std::vector<std::string> words(std::min(argv + 1, separator), separator);
-  std::vector<std::string> rest(std::min(separator + 1, end), end);
-
-  Target target;
-  OutputOptions output;
-  RunOptions run;
+/// The values of the command line. Each subcommand uses only some of them.
+struct Arguments {
+  std::string subcommand;
   UriSource source;
+  Target target;
+  RunOptions run;
+  /// The value of --every.
+  milliseconds period = redis_lock::no_expiry;
+  OutputOptions output;
+  /// The NAME of `show` and `reset`.
   std::string name;
+  LockKind kind = LockKind::lock;
+  /// The flags --yes, --all and --once.
   bool yes = false, all = false, is_marker = false;
-  auto kind = LockKind::lock;
-  auto period = redis_lock::no_expiry;
+
+  [[nodiscard]] bool runs_command() const { return subcommand == "run" || subcommand == "once"; }
+};
+
+/// Returns the end of the help for `run` and `once`.
+std::string run_footer() {
+  return "COMMAND finds REDIS_LOCK_NAME and REDIS_LOCK_ID in its environment.\n\n" +
+         std::string(exit_status_help);
+}
+
+void add_run_subcommand(CLI::App& app, Arguments& arguments) {
+  auto& command = *app.add_subcommand("run", "Run a command while holding the lock");
+  command.formatter(std::make_shared<UsageFormatter>("run [OPTIONS] NAME -- COMMAND [ARG...]"));
+  add_run_options(command, arguments.run);
+  add_duration_option(
+      command, "--at-least",
+      "Keep the lock for at least that time after it was acquired, even if the command ends "
+      "earlier (default 0)",
+      [&](milliseconds time) { arguments.run.at_least = time; });
+  command
+      .add_option(
+          "--slots", arguments.run.slots,
+          "Take one of N permits of a Semaphore instead of the lock: N commands run at once")
+      ->check(CLI::Range(std::size_t{1}, std::size_t{1} << 31U))
+      ->excludes("--fencing")
+      ->type_name("N");
+  command.footer(run_footer());
+  add_server_options(command, arguments.target, arguments.source);
+}
+
+void add_once_subcommand(CLI::App& app, Arguments& arguments) {
+  auto& command = *app.add_subcommand(
+      "once", "Run a command unless it has run with status 0 in this period, on any machine");
+  command.formatter(std::make_shared<UsageFormatter>("once [OPTIONS] NAME -- COMMAND [ARG...]"));
+  add_duration_option(
+      command, "--every",
+      "The period, counted from the end of the command: less than the time between two "
+      "starts minus the longest run (default: for ever)",
+      [&](milliseconds time) {
+        if (time <= time.zero()) throw CLI::ValidationError("--every", "must be positive");
+        arguments.period = time;
+      });
+  add_run_options(command, arguments.run);
+  command.footer(
+      "--key-prefix does not cover the marker, the key once:NAME that records a success. To keep\n"
+      "environments apart, set the URI's parameter namespace, as in "
+      "redis://host?namespace=prod.\n\n" +
+      run_footer());
+  add_server_options(command, arguments.target, arguments.source);
+}
+
+void add_list_subcommand(CLI::App& app, Arguments& arguments) {
+  auto& command = *app.add_subcommand("list", "List the locks that are held");
+  command.formatter(std::make_shared<UsageFormatter>("list [OPTIONS]"));
+  add_output_options(command, arguments.output);
+  add_server_options(command, arguments.target, arguments.source);
+}
+
+void add_show_subcommand(CLI::App& app, Arguments& arguments) {
+  auto& command = *app.add_subcommand("show", "Show who holds a lock");
+  command.formatter(std::make_shared<UsageFormatter>("show [OPTIONS] NAME"));
+  command.add_option("NAME", arguments.name, "The lock's name");
+  add_output_options(command, arguments.output);
+  add_kind_flags(command, arguments.kind, arguments.is_marker)->excludes("--waiters");
+  add_server_options(command, arguments.target, arguments.source);
+}
+
+void add_reset_subcommand(CLI::App& app, Arguments& arguments) {
+  auto& command = *app.add_subcommand(
+      "reset", "Free a lock whatever its holder: for clearing up, it breaks mutual exclusion");
+  command.formatter(std::make_shared<UsageFormatter>("reset [OPTIONS] (NAME | --all)"));
+  auto* const all_flag = command.add_flag("--all", arguments.all, "All that list shows");
+  command.add_option("NAME", arguments.name, "The lock's name")->excludes(all_flag);
+  command.add_flag("--yes", arguments.yes, "Do not ask");
+  add_kind_flags(command, arguments.kind, arguments.is_marker)->excludes(all_flag);
+  add_server_options(command, arguments.target, arguments.source);
+}
+
+/// Removes the first of `words`, which must not be empty, and returns it.
+std::string take_first(std::vector<std::string>& words) {
+  auto first = std::move(words.front());
+  words.erase(words.begin());
+  return first;
+}
+
+/// Completes the arguments of `run` or `once` from `rest`, the words after "--". A name that begins
+/// with "-" can only be given there. Throws CLI::ParseError.
+void read_name_and_command(const CLI::App& subcommand, std::vector<std::string> rest,
+                           RunOptions& run) {
+  const auto extra = subcommand.remaining();
+  if (!extra.empty()) refuse_unknown_option(extra.front(), subcommand.get_name());
+  if (subcommand.count("NAME") == 0 && !rest.empty()) {
+    run.name = take_first(rest);
+    if (!rest.empty() && rest.front() == "--") rest.erase(rest.begin());
+  }
+  if (!extra.empty() || rest.empty()) {
+    throw CLI::RequiredError("\"--\" and the command behind it, as in: redis-lock " +
+                             subcommand.get_name() + " NAME -- " +
+                             (extra.empty() ? "COMMAND" : printable(extra.front())));
+  }
+  run.command = std::move(rest);
+}
+
+/// Completes the arguments of `list`, `show` or `reset` from `rest`, the words after "--". Throws
+/// CLI::ParseError.
+void read_name(const CLI::App& subcommand, std::vector<std::string> rest, Arguments& arguments) {
+  const bool needs_name = arguments.subcommand != "list" && !arguments.all;
+  if (needs_name && subcommand.count("NAME") == 0 && !rest.empty())
+    arguments.name = take_first(rest);
+  if (!rest.empty()) throw CLI::ExtrasError({rest.front()});
+  if (needs_name && arguments.name.empty())
+    throw CLI::RequiredError(arguments.subcommand == "reset" ? "NAME or --all" : "NAME");
+}
+
+/// Fills `arguments` from the `words` before "--" and the `rest` after it. Returns an exit status if
+/// there is nothing to run, because the help, the version or a usage error has been printed.
+std::optional<int> parse_arguments(const std::vector<std::string>& words,
+                                   const std::vector<std::string>& rest, Arguments& arguments) {
   CLI::App app{
       "Locks shared by many machines, in Redis: run a command while holding one, or see who holds "
       "one.",
@@ -250,98 +367,23 @@ int dispatch(int argc, char** argv) {
                                         std::to_string(REDIS_LOCK_VERSION_MINOR) + '.' +
                                         std::to_string(REDIS_LOCK_VERSION_PATCH));
   app.require_subcommand(1);
-
-  auto& run_command = *app.add_subcommand("run", "Run a command while holding the lock");
-  run_command.formatter(std::make_shared<UsageFormatter>("run [OPTIONS] NAME -- COMMAND [ARG...]"));
-  add_run_options(run_command, run);
-  add_duration_option(
-      run_command, "--at-least",
-      "Keep the lock for at least that time after it was acquired, even if the command ends "
-      "earlier (default 0)",
-      [&](milliseconds time) { run.at_least = time; });
-  run_command
-      .add_option(
-          "--slots", run.slots,
-          "Take one of N permits of a Semaphore instead of the lock: N commands run at once")
-      ->check(CLI::Range(std::size_t{1}, std::size_t{1} << 31U))
-      ->excludes("--fencing")
-      ->type_name("N");
-  run_command.footer("COMMAND finds REDIS_LOCK_NAME and REDIS_LOCK_ID in its environment.\n\n" +
-                     std::string(exit_status_help));
-  add_server_options(run_command, target, source);
-
-  auto& once_command = *app.add_subcommand(
-      "once", "Run a command unless it has run with status 0 in this period, on any machine");
-  once_command.formatter(
-      std::make_shared<UsageFormatter>("once [OPTIONS] NAME -- COMMAND [ARG...]"));
-  add_duration_option(
-      once_command, "--every",
-      "The period, counted from the end of the command: less than the time between two "
-      "starts minus the longest run (default: for ever)",
-      [&](milliseconds time) {
-        if (time <= time.zero()) throw CLI::ValidationError("--every", "must be positive");
-        period = time;
-      });
-  add_run_options(once_command, run);
-  once_command.footer(
-      "--key-prefix does not cover the marker, the key once:NAME that records a success. To keep\n"
-      "environments apart, set the URI's parameter namespace, as in "
-      "redis://host?namespace=prod.\n\n" +
-      run_command.get_footer());
-  add_server_options(once_command, target, source);
-
-  auto& list_command = *app.add_subcommand("list", "List the locks that are held");
-  list_command.formatter(std::make_shared<UsageFormatter>("list [OPTIONS]"));
-  add_output_options(list_command, output);
-  add_server_options(list_command, target, source);
-
-  auto& show_command = *app.add_subcommand("show", "Show who holds a lock");
-  show_command.formatter(std::make_shared<UsageFormatter>("show [OPTIONS] NAME"));
-  show_command.add_option("NAME", name, "The lock's name");
-  add_output_options(show_command, output);
-  add_kind_flags(show_command, kind, is_marker)->excludes("--waiters");
-  add_server_options(show_command, target, source);
-
-  auto& reset_command = *app.add_subcommand(
-      "reset", "Free a lock whatever its holder: for clearing up, it breaks mutual exclusion");
-  reset_command.formatter(std::make_shared<UsageFormatter>("reset [OPTIONS] (NAME | --all)"));
-  auto* const all_flag = reset_command.add_flag("--all", all, "All that list shows");
-  reset_command.add_option("NAME", name, "The lock's name")->excludes(all_flag);
-  reset_command.add_flag("--yes", yes, "Do not ask");
-  add_kind_flags(reset_command, kind, is_marker)->excludes(all_flag);
-  add_server_options(reset_command, target, source);
-
-  const auto runs = [&] { return run_command.parsed() || once_command.parsed(); };
-  // A name that begins with "-" must come after "--".
-  const auto take_name = [&rest](CLI::App& command, std::string& into) {
-    if (command.count("NAME") > 0 || rest.empty()) return false;
-    into = rest.front();
-    rest.erase(rest.begin());
-    return true;
-  };
+  add_run_subcommand(app, arguments);
+  add_once_subcommand(app, arguments);
+  add_list_subcommand(app, arguments);
+  add_show_subcommand(app, arguments);
+  add_reset_subcommand(app, arguments);
   try {
     refuse_unknown_subcommand(words);
     // CLI11 expects the words in reverse order.
     app.parse(std::vector<std::string>{words.rbegin(), words.rend()});
-    if (runs()) {
-      CLI::App& runner = *app.get_subcommands().front();
-      const bool is_name_taken = take_name(runner, run.name);
-      if (is_name_taken && !rest.empty() && rest.front() == "--") rest.erase(rest.begin());
-      const auto extra = runner.remaining();
-      if (!extra.empty()) refuse_unknown_option(extra.front(), runner.get_name());
-      if (!extra.empty() || rest.empty()) {
-        throw CLI::RequiredError("\"--\" and the command behind it, as in: redis-lock " +
-                                 runner.get_name() + " NAME -- " +
-                                 (extra.empty() ? "COMMAND" : printable(extra.front())));
-      }
+    const CLI::App& subcommand = *app.get_subcommands().front();
+    arguments.subcommand = subcommand.get_name();
+    if (arguments.runs_command()) {
+      read_name_and_command(subcommand, rest, arguments.run);
     } else {
-      if (show_command.parsed()) (void)take_name(show_command, name);
-      if (reset_command.parsed() && !all) (void)take_name(reset_command, name);
-      if (!rest.empty()) throw CLI::ExtrasError({rest.front()});
-      if (show_command.parsed() && name.empty()) throw CLI::RequiredError("NAME");
-      if (reset_command.parsed() && !all && name.empty()) throw CLI::RequiredError("NAME or --all");
+      read_name(subcommand, rest, arguments);
     }
-    target.endpoint = choose_endpoint(source.uri, source.file);
+    return std::nullopt;
   } catch (const CLI::ParseError& error) {
     std::ostringstream help, complaint;
     const bool is_help = app.exit(error, help, complaint) == 0;
@@ -349,25 +391,47 @@ int dispatch(int argc, char** argv) {
     write_stderr(complaint.str());
     return is_help ? Status::success : Status::usage;
   }
+}
+
+/// Returns the exit status of the subcommand. Throws redis_lock::Error if Redis fails.
+int execute_subcommand(const Arguments& arguments) {
+  const auto& target = arguments.target;
+  if (arguments.runs_command()) {
+    auto options = arguments.run;
+    if (arguments.subcommand == "once") options.once_period = arguments.period;
+    if (options.no_wait) options.max_wait = milliseconds::zero();
+    const auto result = run(target, options);
+    if (result.signal != 0) raise_and_exit(result.signal);
+    return result.status;
+  }
+  if (arguments.subcommand == "list") return list_locks(target, arguments.output);
+  if (arguments.subcommand == "show") {
+    if (arguments.is_marker) return show_marker(target, arguments.name, arguments.output);
+    return show_lock(target, arguments.name, arguments.output, arguments.kind);
+  }
+  if (arguments.is_marker) return reset_marker(target, arguments.name, arguments.yes);
+  if (arguments.all) return reset_all(target, arguments.yes);
+  return reset_lock(target, arguments.name, arguments.yes, arguments.kind);
+}
+
+/// Parses the command line, runs the subcommand, and returns the exit status.
+int dispatch(int argc, char** argv) {
+  // Everything after "--" belongs to the command, and is never an option of redis-lock.
+  char** const end = argv + argc;
+  char** const separator = std::find(argv, end, std::string_view("--"));
+  const std::vector<std::string> words(std::min(argv + 1, separator), separator);
+  const std::vector<std::string> rest(std::min(separator + 1, end), end);
+
+  Arguments arguments;
+  if (const auto status = parse_arguments(words, rest, arguments)) return *status;
+  arguments.target.endpoint = choose_endpoint(arguments.source.uri, arguments.source.file);
   mask_uri_argument(argv, separator);
   try {
-    if (runs()) {
-      run.command = rest;
-      if (once_command.parsed()) run.once_period = period;
-      if (run.no_wait) run.max_wait = milliseconds::zero();
-      const auto how = redis_lock_command::run(target, run);
-      if (how.signal != 0) raise_and_exit(how.signal);
-      return how.status;
-    }
-    if (list_command.parsed()) return list_locks(target, output);
-    if (show_command.parsed())
-      return is_marker ? show_marker(target, name, output) : show_lock(target, name, output, kind);
-    if (is_marker) return reset_marker(target, name, yes);
-    return all ? reset_all(target, yes) : reset_lock(target, name, yes, kind);
+    return execute_subcommand(arguments);
   } catch (const redis_lock::Error& error) {
     log_line(printable(error_text(error)));
     if (error.code() == redis_lock::errc::authentication_failed &&
-        has_variable_in_credentials(target.endpoint)) {
+        has_variable_in_credentials(arguments.target.endpoint)) {
       log_line("the user name or password contains \"${\", but variables are not expanded");
     }
     return Status::redis_unavailable;
