@@ -9,6 +9,7 @@
 #include <cerrno>
 #include <cstring>
 #include <exception>
+#include <functional>
 #include <memory>
 #include <set>
 #include <string>
@@ -210,15 +211,9 @@ class Supervisor {
   ExitResult result_;
 };
 
-}  // namespace
-
-ExitResult run(const Target& target, const RunOptions& run) {
-  // Both objects live until the process exits, because an interrupted wait may still use them.
-  static auto& signals = *new Signals;
-  static std::atomic<bool> lost{false};
-  // If redis-lock is killed, at least a third of the lease remains, unless renewals had failed. So
-  // that is the longest grace period that the guardian may give.
-  Guardian guardian{signals, run.command, std::min(run.grace, run.expire / 3), run.single_child};
+/// Creates the lock or the permit that `run` asks for, without acquiring it.
+LockOrPermit make_lockable(const Target& target, const RunOptions& run,
+                           std::function<void(std::error_code)> on_lost) {
   redis_lock::Options options;
   options.expire = run.expire;
   options.min_hold = run.at_least;
@@ -227,10 +222,7 @@ ExitResult run(const Target& target, const RunOptions& run) {
   options.id_prefix = redis_lock::host_and_pid();
   options.key_prefix = target.key_prefix;
   options.signal_prefix = target.signal_prefix;
-  options.on_lost = [](std::error_code) {
-    lost = true;
-    signals.wake_main();
-  };
+  options.on_lost = std::move(on_lost);
   LockOrPermit lockable;
   if (run.once_period) {
     lockable.once =
@@ -241,58 +233,75 @@ ExitResult run(const Target& target, const RunOptions& run) {
   } else {
     lockable.lock = std::make_shared<Cancellable<Lock>>(target.endpoint, run.name, options);
   }
-  try {
-    if (const auto end = acquire(lockable, target, run, signals)) {
-      guardian.dismiss();
-      abandon_wait(std::move(lockable));
-      return *end;
-    }
-  } catch (...) {
-    abandon_wait(std::move(lockable));
-    throw;
-  }
+  return lockable;
+}
 
-  ExitResult end;
-  bool has_run = false, was_terminated_for_loss = false, was_asked_to_stop = false;
+/// How the command has ended.
+struct CommandOutcome {
+  ExitResult result;
+  /// False if the command could not be executed, or if the lock was lost before its start.
+  bool has_run = false;
+  bool was_terminated_for_loss = false;
+  bool was_asked_to_stop = false;
+};
+
+/// Starts the command, unless the lock is already lost, and supervises it until it has ended. If the
+/// system fails, releases the lock and throws.
+CommandOutcome run_command(Guardian& guardian, const Signals& signals, const LockOrPermit& lockable,
+                           const std::atomic<bool>& lost, const RunOptions& run) {
+  CommandOutcome outcome;
+  if (lost || !lockable.is_owned()) return outcome;
   try {
-    if (!lost && lockable.is_owned()) {
-      std::vector<std::pair<std::string, std::string>> variables{
-          {"REDIS_LOCK_NAME", run.name},
-          {"REDIS_LOCK_ID", lockable.id()},
-          {"REDIS_LOCK_FENCE",
-           run.fencing ? std::to_string(lockable.as_lock().fencing_token()) : ""}};
-      if (run.hides_url) variables.emplace_back("REDIS_URL", "");
-      guardian.start(variables);
-      has_run = true;
-      Supervisor supervisor{guardian, signals, lockable, lost, run};
-      end = supervisor.supervise();
-      was_terminated_for_loss = supervisor.was_terminated_for_loss();
-      was_asked_to_stop = supervisor.was_asked_to_stop();
-    }
+    std::vector<std::pair<std::string, std::string>> variables{
+        {"REDIS_LOCK_NAME", run.name},
+        {"REDIS_LOCK_ID", lockable.id()},
+        {"REDIS_LOCK_FENCE",
+         run.fencing ? std::to_string(lockable.as_lock().fencing_token()) : ""}};
+    if (run.hides_url) variables.emplace_back("REDIS_URL", "");
+    guardian.start(variables);
+    outcome.has_run = true;
+    Supervisor supervisor{guardian, signals, lockable, lost, run};
+    outcome.result = supervisor.supervise();
+    outcome.was_terminated_for_loss = supervisor.was_terminated_for_loss();
+    outcome.was_asked_to_stop = supervisor.was_asked_to_stop();
   } catch (const ExecFailure& failure) {
     log_line(printable(run.command.front()) + ": " + std::strerror(failure.error));
-    end.status = failure.error == ENOENT ? Status::not_found : Status::not_executable;
+    outcome.result.status = failure.error == ENOENT ? Status::not_found : Status::not_executable;
   } catch (...) {
-    (void)unlock(lockable, run, has_run);
+    (void)unlock(lockable, run, outcome.has_run);
     throw;
   }
-  guardian.dismiss();
-  std::optional<Error> not_marked;
-  const bool succeeded = has_run && end.status == Status::success && end.signal == 0;
+  return outcome;
+}
+
+/// Stores the marker of `once` if the command has done its work. Returns the error if that fails.
+std::optional<Error> mark_if_done(Once& once, const RunOptions& run,
+                                  const CommandOutcome& outcome) {
   // A job that stops between two steps often exits with 0, although its work is not done.
-  if (lockable.once && was_asked_to_stop) {
+  if (outcome.was_asked_to_stop) {
     log_line('"' + printable(run.name) +
              "\" was asked to stop by a signal: no marker is stored, so it will run again");
-  } else if (lockable.once && succeeded && !was_terminated_for_loss) {
-    not_marked = try_store_marker(*lockable.once);
+    return std::nullopt;
   }
-  const auto error = unlock(lockable, run, has_run);
-  if (end.status == Status::command_not_terminated) return end;
+  const bool succeeded =
+      outcome.has_run && outcome.result.status == Status::success && outcome.result.signal == 0;
+  if (!succeeded || outcome.was_terminated_for_loss) return std::nullopt;
+  return try_store_marker(once);
+}
+
+/// Stores the marker of `once`, releases the lock, and returns how redis-lock must exit. Throws Error
+/// if the marker could not be stored.
+ExitResult finish_run(const LockOrPermit& lockable, const std::atomic<bool>& lost,
+                      const RunOptions& run, const CommandOutcome& outcome) {
+  const auto not_marked = lockable.once ? mark_if_done(*lockable.once, run, outcome) : std::nullopt;
+  const auto error = unlock(lockable, run, outcome.has_run);
+  if (outcome.result.status == Status::command_not_terminated) return outcome.result;
   // The lease may expire while the marker is retried. The command has ended by then, so report the
   // failure of the marker, and not a lost lock.
   const bool has_marker_failed = not_marked && not_marked->code() != errc::lease_lost;
-  if (!has_marker_failed && (lost || was_terminated_for_loss || error == errc::lease_lost)) {
-    if (!was_terminated_for_loss)
+  if (!has_marker_failed &&
+      (lost || outcome.was_terminated_for_loss || error == errc::lease_lost)) {
+    if (!outcome.was_terminated_for_loss)
       log_line("the lock \"" + printable(run.lock_name()) +
                "\" was lost before the command had ended");
     return {Status::lock_lost};
@@ -307,7 +316,35 @@ ExitResult run(const Target& target, const RunOptions& run) {
     log_line('"' + printable(run.name) + "\" has run, but may run again in this period");
     throw *not_marked;
   }
-  return end;
+  return outcome.result;
+}
+
+}  // namespace
+
+ExitResult run(const Target& target, const RunOptions& run) {
+  // Both objects live until the process exits, because an interrupted wait may still use them.
+  static auto& signals = *new Signals;
+  static std::atomic<bool> lost{false};
+  // If redis-lock is killed, at least a third of the lease remains, unless renewals had failed. So
+  // that is the longest grace period that the guardian may give.
+  Guardian guardian{signals, run.command, std::min(run.grace, run.expire / 3), run.single_child};
+  auto lockable = make_lockable(target, run, [](std::error_code) {
+    lost = true;
+    signals.wake_main();
+  });
+  try {
+    if (const auto end = acquire(lockable, target, run, signals)) {
+      guardian.dismiss();
+      abandon_wait(std::move(lockable));
+      return *end;
+    }
+  } catch (...) {
+    abandon_wait(std::move(lockable));
+    throw;
+  }
+  const auto outcome = run_command(guardian, signals, lockable, lost, run);
+  guardian.dismiss();
+  return finish_run(lockable, lost, run, outcome);
 }
 
 }  // namespace redis_lock_command
