@@ -54,6 +54,35 @@ TEST_F(CommandUsage, IsExplainedAfterATypo) {
     EXPECT_EQ(status_of({"run", "-w", duration, name, "--", "true"}), 64) << duration;
 }
 
+TEST_F(CommandUsage, RefusesAProgramInPlaceOfAMissingName) {
+  std::filesystem::create_symlink("/usr/bin/env", file("wrapper"));
+  for (const std::string subcommand : {"run", "once"}) {
+    for (const auto* rest : {" -- env touch ran", " -n -- /usr/bin/env touch ran",
+                             " -- ./wrapper touch ran", " -- env touch -- ran"}) {
+      EXPECT_EQ(status_of(split(subcommand + rest)), 64) << rest;
+      EXPECT_THAT(err(),
+                  AllOf(HasSubstr("name is missing"), HasSubstr(subcommand + " NAME -- COMMAND")));
+    }
+  }
+  EXPECT_FALSE(std::filesystem::exists(file("ran")));
+  EXPECT_EQ(redis.integer("DBSIZE"), 0);
+}
+
+TEST_F(CommandUsage, AcceptsEveryUnambiguousName) {
+  const auto name_in = [this](const std::string& line) {
+    EXPECT_EQ(status_of(split(line + " printenv REDIS_LOCK_NAME")), 0) << line << err();
+    return out();
+  };
+  for (const std::string lock : {"++", "sh", "list", "%%", "[a,b]"}) {
+    EXPECT_EQ(name_in("run " + lock + " -n --"), lock + '\n');
+    EXPECT_EQ(name_in("once -- " + lock + " --"), lock + '\n');
+  }
+  for (const std::string lock : {"-x", "nightly-report", "/usr", "/etc/passwd"})
+    EXPECT_EQ(name_in("run -- " + lock), lock + '\n');
+  redis.string("SET", "++++", "somebody");
+  EXPECT_EQ(status_of(split("show --key-prefix ++ ++")), 0) << err();
+}
+
 TEST_F(CommandUsage, NeverShowsThePasswordOfAMisplacedUri) {
   const auto socket = server.endpoint().unix_socket;
   const auto expect_secret = [this](const Words& words, const std::string& url) {

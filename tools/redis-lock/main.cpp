@@ -1,5 +1,7 @@
 /// redis-lock: like flock(1), but for processes on many machines. See docs/command.md.
 
+#include <unistd.h>
+
 #include <algorithm>
 #include <chrono>
 #include <clocale>
@@ -7,6 +9,7 @@
 #include <cstdint>
 #include <cstdlib>
 #include <exception>
+#include <filesystem>
 #include <iostream>
 #include <memory>
 #include <numeric>
@@ -20,6 +23,7 @@
 #include <vector>
 
 #include <CLI/CLI.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/error.hpp>
@@ -318,6 +322,41 @@ void add_reset_subcommand(CLI::App& app, Arguments& arguments) {
   add_server_options(command, arguments.target, arguments.source);
 }
 
+/// Returns whether execvp() would find an executable file for `word`.
+bool is_program(const std::string& word) {
+  const auto is_executable = [](const std::filesystem::path& file) {
+    std::error_code ignored;
+    return std::filesystem::is_regular_file(file, ignored) && ::access(file.c_str(), X_OK) == 0;
+  };
+  if (word.find('/') != word.npos) return is_executable(word);
+  const char* const path = std::getenv("PATH");
+  return std::ranges::any_of(
+      redis_lock::detail::parts_of(path ? path : "/bin:/usr/bin", ':'),
+      [&](std::string_view folder) { return is_executable(std::filesystem::path{folder} / word); });
+}
+
+/// Throws CLI::ParseError if `name`, the first word after "--", is a program. With an empty variable,
+/// `once $JOB -- sh job.sh` would otherwise share the lock and the marker "sh" with other jobs.
+void refuse_program_as_name(const std::string& name, const std::string& subcommand) {
+  if (!is_program(name)) return;
+  throw CLI::ParseError("the lock's name is missing before \"--\", and \"" + printable(name) +
+                            "\" is a program: write redis-lock " + subcommand + " NAME -- COMMAND",
+                        CLI::ExitCodes::RequiredError);
+}
+
+/// Lets `app` parse `words`. CLI11 would drop the word "++", which is its mark for the end of a
+/// subcommand. So that word is passed with a NUL, which no argument can contain, and is then restored.
+void parse_words(CLI::App& app, std::vector<std::string> words) {
+  const std::string plain = "++", escaped = plain + '\0';
+  std::ranges::replace(words, plain, escaped);
+  for (auto* const subcommand : app.get_subcommands({})) {
+    for (auto* const option : subcommand->get_options())
+      option->transform([=](const std::string& word) { return word == escaped ? plain : word; });
+  }
+  std::ranges::reverse(words);  // CLI11 expects the last word first
+  app.parse(std::move(words));
+}
+
 /// Removes the first of `words`, which must not be empty, and returns it.
 std::string take_first(std::vector<std::string>& words) {
   auto first = std::move(words.front());
@@ -333,7 +372,11 @@ void read_name_and_command(const CLI::App& subcommand, std::vector<std::string> 
   if (!extra.empty()) refuse_unknown_option(extra.front(), subcommand.get_name());
   if (subcommand.count("NAME") == 0 && !rest.empty()) {
     run.name = take_first(rest);
-    if (!rest.empty() && rest.front() == "--") rest.erase(rest.begin());
+    if (!rest.empty() && rest.front() == "--") {
+      rest.erase(rest.begin());
+    } else {
+      refuse_program_as_name(run.name, subcommand.get_name());
+    }
   }
   if (!extra.empty() || rest.empty()) {
     throw CLI::RequiredError("\"--\" and the command behind it, as in: redis-lock " +
@@ -374,8 +417,7 @@ std::optional<int> parse_arguments(const std::vector<std::string>& words,
   add_reset_subcommand(app, arguments);
   try {
     refuse_unknown_subcommand(words);
-    // CLI11 expects the words in reverse order.
-    app.parse(std::vector<std::string>{words.rbegin(), words.rend()});
+    parse_words(app, words);
     const CLI::App& subcommand = *app.get_subcommands().front();
     arguments.subcommand = subcommand.get_name();
     if (arguments.runs_command()) {
