@@ -8,6 +8,7 @@
 #include <cstring>
 #include <filesystem>
 #include <fstream>
+#include <initializer_list>
 #include <optional>
 #include <stdexcept>
 #include <string_view>
@@ -71,14 +72,76 @@ bool has_shell_syntax(std::string_view value) {
   return text.find_first_of("'\"\\$`;|<>() \t") != text.npos || text.find(":~") != text.npos;
 }
 
-/// Returns whether a shell may assign to REDIS_URL somewhere in `text`, as in `A=1; REDIS_URL=...`,
-/// `readonly REDIS_URL=...` or `REDIS_URL+=...`.
-bool may_assign_uri(std::string_view text) {
-  constexpr std::string_view name = "REDIS_URL", before_a_word = " \t;&|({'\"";
-  for (auto at = text.find(name); at != text.npos; at = text.find(name, at + 1)) {
-    const auto rest = text.substr(at + name.size());
-    const bool begins_word = at == 0 || before_a_word.find(text[at - 1]) != text.npos;
-    if (begins_word && (rest.starts_with('=') || rest.starts_with("+="))) return true;
+std::string_view unindented(std::string_view text) {
+  return text.substr(std::min(text.size(), text.find_first_not_of(" \t")));
+}
+
+/// Returns the position of the first `quote` in the text, or npos. Between double quotes, a
+/// backslash escapes the next character.
+std::size_t closing_quote(std::string_view text, char quote) {
+  for (std::size_t i = 0; i < text.size(); ++i) {
+    if (text[i] == quote) return i;
+    if (text[i] == '\\' && quote == '"') ++i;
+  }
+  return text.npos;
+}
+
+/// The characters after which a shell expects a new command.
+constexpr std::string_view shell_operators = ";&|()";
+
+/// Returns the operator or the word with which a non-empty, unindented line of a shell script
+/// begins. Quoted text and `$(...)` belong to the word.
+std::string_view first_shell_word(std::string_view line) {
+  if (shell_operators.find(line.front()) != line.npos) return line.substr(0, 1);
+  int open_parentheses = 0;
+  for (std::size_t i = 0; i < line.size(); ++i) {
+    const char c = line[i];
+    if (c == '\\') {
+      ++i;
+    } else if (c == '"' || c == '\'' || c == '`') {
+      if (const auto end = closing_quote(line.substr(i + 1), c); end != line.npos) i += end + 1;
+    } else if (c == '(') {
+      ++open_parentheses;
+    } else if (open_parentheses > 0) {
+      if (c == ')') --open_parentheses;
+    } else if (c == ' ' || c == '\t' || shell_operators.find(c) != line.npos) {
+      return line.substr(0, i);
+    }
+  }
+  return line;
+}
+
+/// Returns whether `word` has the form `REDIS_URL=...` or `REDIS_URL+=...`, possibly in quotes.
+bool is_uri_assignment(std::string_view word) {
+  const auto target = word.substr(0, word.find('=') + 1);
+  const auto unquoted = target.substr(target.find_last_of(" '\"") + 1);
+  return unquoted == "REDIS_URL=" || unquoted == "REDIS_URL+=";
+}
+
+/// Returns whether a shell may assign to REDIS_URL somewhere in `line`, as in `A=1; REDIS_URL=...` or
+/// `readonly REDIS_URL=...`. The arguments of an ordinary command, such as `echo`, assign nothing.
+bool may_assign_uri(std::string_view line) {
+  const auto is_among = [](std::string_view word, std::initializer_list<std::string_view> words) {
+    return std::ranges::find(words, word) != words.end();
+  };
+  std::string_view command;  // empty until the name of the current command has been read
+  for (line = unindented(line); !line.empty() && line.front() != '#'; line = unindented(line)) {
+    const auto word = first_shell_word(line);
+    line.remove_prefix(word.size());
+    const bool can_assign = command.empty() || is_among(command, {"export", "readonly", "declare",
+                                                                  "typeset", "local", "eval"});
+    if (can_assign && is_uri_assignment(word)) return true;
+    if (command == "eval" && may_assign_uri(without_blanks_and_quotes(word))) return true;
+    // Assignments, redirections and keywords precede the name of a command. A word with quotes or
+    // braces may be the rest of an assignment, as in `A=${B:-one two}`.
+    const bool may_precede_command = word.find_first_of("=<>'\"}") != word.npos ||
+                                     is_among(word, {"if", "then", "elif", "else", "while", "until",
+                                                     "do", "!", "time", "command", "builtin"});
+    if (shell_operators.find(word.front()) != word.npos || word.ends_with('{')) {
+      command = {};
+    } else if (command.empty() && !may_precede_command) {
+      command = word;
+    }
   }
   return false;
 }
@@ -115,11 +178,14 @@ class UriFinder {
       const auto end = closing_quote(line, open_quote_);
       if (end == line.npos) return std::nullopt;
       open_quote_ = '\0';
-      needs_shell_ |= may_assign_uri(without_comment(line.substr(end), 0));
+      // The rest of the line continues the assignment to that other variable.
+      needs_shell_ |= may_assign_uri("export OTHER=" + std::string{line.substr(end + 1)});
       return std::nullopt;
     }
     line = without_blanks_and_quotes(line);
-    if (line.empty() || line.front() == '#') return std::nullopt;
+    // In an EnvironmentFile of systemd, a ';' also begins a comment.
+    if (line.empty() || line.front() == '#' || line.front() == ';') return std::nullopt;
+    auto commands = line;
     if (line.starts_with("export ") || line.starts_with("export\t"))
       line = unindented(line.substr(7));
     if (line.find("://") < line.find_first_of("= \t")) {
@@ -137,30 +203,14 @@ class UriFinder {
       needs_shell_ |= has_shell_syntax(uri);
       return uri;
     }
-    needs_shell_ |= may_assign_uri(without_comment(line.substr(0, equals + 1), 0));
-    if (end_of_quotes == value.npos) {
+    // In `grep "REDIS_URL=" file`, the quotation mark after the '=' does not begin a value.
+    if (end_of_quotes == value.npos &&
+        std::ranges::count(line.substr(0, equals), value.front()) % 2 == 0) {
       open_quote_ = value.front();
-    } else {
-      // Keep the '=' or the closing quotation mark at the start of `rest`. Otherwise the value in
-      // `A=REDIS_URL=1` would look like an assignment to REDIS_URL.
-      const auto rest = is_quoted ? value.substr(end_of_quotes + 1) : line.substr(equals);
-      needs_shell_ |= may_assign_uri(without_comment(rest, 0));
+      commands.remove_suffix(value.size());
     }
+    needs_shell_ |= may_assign_uri(commands);
     return std::nullopt;
-  }
-
-  [[nodiscard]] static std::string_view unindented(std::string_view text) {
-    return text.substr(std::min(text.size(), text.find_first_not_of(" \t")));
-  }
-
-  /// Returns the position of the first `quote` in the text, or npos. Between double quotes, a
-  /// backslash escapes the next character.
-  [[nodiscard]] static std::size_t closing_quote(std::string_view text, char quote) {
-    for (std::size_t i = 0; i < text.size(); ++i) {
-      if (text[i] == quote) return i;
-      if (text[i] == '\\' && quote == '"') ++i;
-    }
-    return text.npos;
   }
 
   /// Cuts off a comment, which is a '#' after a blank. The search begins at `from`.
