@@ -164,6 +164,14 @@ TEST_F(ServerOfCommand, IsReadFromAFileAsAShellReadsItOrIsRefused) {
   EXPECT_GE(refused, 15);
 }
 
+TEST_F(ServerOfCommand, RefusesAFileOfMoreThanOneMebibyte) {
+  std::ofstream{file("env")} << server.uri() << '\n' << std::string(1U << 20U, '#');
+  EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64);
+  EXPECT_THAT(err(), HasSubstr("larger than 1 MiB"));
+  std::filesystem::resize_file(file("env"), 1U << 20U);
+  EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 0) << err();
+}
+
 TEST_F(ServerOfCommand, IsReadFromAPipeThatStaysOpen) {
   ASSERT_EQ(::mkfifo(file("pipe").c_str(), 0600), 0);
   std::fstream pipe{file("pipe"), std::ios::in | std::ios::out};

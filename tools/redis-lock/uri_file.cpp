@@ -232,7 +232,7 @@ class UriFinder {
 std::string read_uri_text(const std::string& path) {
   std::ifstream file{path, std::ios::binary};
   if (!file) refuse_uri_file(path, std::strerror(errno));
-  constexpr std::size_t longest = 65536;
+  constexpr std::size_t search_limit = 65536, largest_file = std::size_t{1} << 20U;
   UriFinder finder;
   std::string text;
   std::size_t line_start = 0;
@@ -240,11 +240,12 @@ std::string read_uri_text(const std::string& path) {
   const bool may_stay_open = !std::filesystem::is_regular_file(path, ignored);
   const auto should_read_on = [&] {
     return !finder.uri() || !may_stay_open ||
-           (text.size() < longest && file.rdbuf()->in_avail() > 0);
+           (text.size() < search_limit && file.rdbuf()->in_avail() > 0);
   };
   for (char byte = 0; should_read_on() && file.get(byte);) {
-    if (text.size() == longest && !finder.uri())
+    if (text.size() == search_limit && !finder.uri())
       refuse_uri_file(path, "there is no URI in its first 64 KiB");
+    if (text.size() == largest_file) refuse_uri_file(path, "it is larger than 1 MiB");
     text += byte;
     if (byte != '\n' || is_utf16(text)) continue;
     finder.read_lines(std::string_view{text}.substr(line_start));
