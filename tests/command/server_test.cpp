@@ -212,6 +212,34 @@ TEST_F(ServerOfCommand, RereadsThePasswordFromTheFile) {
   EXPECT_EQ(child.exit_code(), 0) << err();
 }
 
+TEST_F(ServerOfCommand, KeepsTheLastGoodCredentialsIfTheFileBecomesUnusable) {
+  const auto set_password = [&](const std::string& password) {
+    std::ofstream{file("new")} << "unix://ann:" << password << '@' << server.endpoint().unix_socket;
+    std::filesystem::rename(file("new"), file("uri"));
+    redis.command("ACL", "SETUSER", "ann", "on", "resetpass", ">" + password, "~*", "+@all");
+  };
+  const auto reconnects = [&] {
+    redis.command("CLIENT", "KILL", "USER", "ann");
+    return eventually([&] {
+      return ::testing::Value(redis.string("CLIENT", "LIST"),
+                              ::testing::Optional(HasSubstr("user=ann")));
+    });
+  };
+  set_password("old");
+  auto child = start(run_with_short_lease({"--uri-file", file("uri")}, until_signalled(), "3s"));
+  ASSERT_TRUE(exists("ready"));
+  set_password("rotated");
+  ASSERT_TRUE(reconnects());
+  std::filesystem::remove(file("uri"));
+  ASSERT_TRUE(reconnects());
+  std::ofstream{file("uri")} << "REDIS_U";
+  ASSERT_TRUE(reconnects());
+  go();
+  EXPECT_EQ(child.exit_code(), 0);
+  EXPECT_EQ(err(), "redis-lock: --uri-file " + file("uri") +
+                       ": No such file or directory; continuing with the last good credentials\n");
+}
+
 TEST_F(ServerOfCommand, ShowsNoPasswordToOtherUsers) {
   const RedisServer guarded{Transport::tcp, {"--requirepass", "s3cret"}, "s3cret"};
   for (const bool is_one_word : {false, true}) {

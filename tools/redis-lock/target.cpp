@@ -2,8 +2,11 @@
 
 #include <cstdlib>
 #include <filesystem>
+#include <memory>
+#include <mutex>
 #include <stdexcept>
 #include <system_error>
+#include <utility>
 
 #include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>
@@ -12,17 +15,44 @@
 #include "uri_file.hpp"
 
 namespace redis_lock_command {
+namespace {
+
+/// Returns a function for Endpoint::credentials that reads the file again. A deployment may remove
+/// or rewrite the file while a job runs, which must not cost the job its lock. So if the file is
+/// unusable, the function warns once, and returns the last good credentials, at first `initial`.
+auto credentials_from_file(const std::string& path, redis_lock::Credentials initial) {
+  struct State {
+    std::mutex mutex;
+    redis_lock::Credentials last_good;
+    bool has_warned = false;
+  };
+  const auto state = std::make_shared<State>();
+  state->last_good = std::move(initial);
+  return [path, state] {
+    try {
+      const auto endpoint = read_uri_file(path);
+      const std::lock_guard guard{state->mutex};
+      state->has_warned = false;
+      state->last_good = {endpoint.username, endpoint.password};
+      return state->last_good;
+    } catch (const std::invalid_argument& error) {
+      const std::lock_guard guard{state->mutex};
+      if (!std::exchange(state->has_warned, true))
+        log_line(printable(error_text(error)) + "; continuing with the last good credentials");
+      return state->last_good;
+    }
+  };
+}
+
+}  // namespace
 
 redis_lock::Endpoint choose_endpoint(std::string uri, const std::string& uri_file) {
   if (!uri_file.empty()) {
     auto endpoint = read_uri_file(uri_file);
     std::error_code ignored;
-    if (std::filesystem::is_regular_file(uri_file, ignored)) {
-      endpoint.credentials = [uri_file] {
-        const auto now = read_uri_file(uri_file);
-        return redis_lock::Credentials{now.username, now.password};
-      };
-    }
+    if (std::filesystem::is_regular_file(uri_file, ignored))
+      endpoint.credentials =
+          credentials_from_file(uri_file, {endpoint.username, endpoint.password});
     return endpoint;
   }
   std::string origin = "--uri";
