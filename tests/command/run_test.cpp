@@ -1,3 +1,4 @@
+#include "../../tools/redis-lock/run.hpp"
 #include "command.hpp"
 
 namespace redis_lock_test {
@@ -201,6 +202,19 @@ TEST_F(RunCommand, RefusesSlotsThatMakeNoSense) {
   EXPECT_EQ(status_of(run({"--slots", "2", "--fencing"}, "exit 0")), 64);
   EXPECT_EQ(status_of(run({"--slots", "2", "--key-prefix", "mine:"}, "exit 0")), 64);
   EXPECT_THAT(err(), HasSubstr("key_prefix"));
+}
+
+TEST(TerminationTime, PrecedesTheEndOfTheLeaseAndDoesNotOverflowAfterALoss) {
+  using std::chrono::steady_clock;
+  redis_lock_command::RunOptions options;
+  const auto now = steady_clock::now();
+  options.grace = 1s;
+  EXPECT_EQ(options.termination_time(now + 1h), now + 1h - 1s);
+  options.grace = 1min;
+  EXPECT_EQ(options.termination_time(now + 1h), now + 1h - 10s);
+  const auto after_loss = options.termination_time(steady_clock::time_point::min());
+  EXPECT_LE(after_loss, steady_clock::now());
+  EXPECT_GE(after_loss, now - 10s);
 }
 
 TEST_F(RunCommand, EndsAPausedCommand) {

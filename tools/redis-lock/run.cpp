@@ -81,12 +81,14 @@ class Supervisor {
   /// signals, and terminates the command if the lock is lost or about to expire.
   [[nodiscard]] ExitResult supervise() {
     for (;;) {
-      if (phase_ == Phase::running) terminate_if_lost();
+      const auto expires_at = lockable_.expires_at();
+      if (phase_ == Phase::running) terminate_if_lost(expires_at);
       while (const auto event = guardian_.next_event()) {
         if (const auto end = on_guardian_event(*event)) return *end;
       }
       while (const auto signal = signals_.next_pending()) forward_signal(*signal);
-      signals_.wait(phase_ == Phase::running ? std::optional{termination_time()} : std::nullopt,
+      signals_.wait(phase_ == Phase::running ? std::optional{run_.termination_time(expires_at)}
+                                             : std::nullopt,
                     guardian_.event_descriptor());
     }
   }
@@ -110,20 +112,14 @@ class Supervisor {
     terminating_leftovers
   };
 
-  /// Returns the time at which to start terminating the command, unless the lease is renewed first.
-  /// The command must be gone when the lease expires, but renewals get at least the first two
-  /// thirds of the lease.
-  [[nodiscard]] Clock::time_point termination_time() const {
-    const auto end = lockable_.expires_at();
-    return end - std::min<Clock::duration>(run_.grace, run_.expire / 3);
-  }
-
-  /// Starts to terminate the command if the lock is lost, or if termination_time() has passed.
-  void terminate_if_lost() {
+  /// Starts to terminate the command if the lock is lost, or if `expires_at` is too near. That time
+  /// is read before the check for a loss, so that a loss in between still gets the whole --grace.
+  void terminate_if_lost(Clock::time_point expires_at) {
     const bool is_lost = lost_ || !lockable_.is_owned();
-    if (!is_lost && Clock::now() < termination_time()) return;
+    const auto terminate_at = run_.termination_time(expires_at);
+    if (!is_lost && Clock::now() < terminate_at) return;
     phase_ = Phase::terminating;
-    guardian_.terminate_command(is_lost ? Clock::now() + run_.grace : lockable_.expires_at());
+    guardian_.terminate_command(is_lost ? Clock::now() + run_.grace : expires_at);
     log_line("the lock \"" + printable(run_.lock_name()) + "\" " +
              (is_lost ? "was lost: ending the command" : "cannot be renewed: ending the command"));
   }

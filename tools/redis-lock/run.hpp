@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <chrono>
 #include <cstddef>
 #include <optional>
@@ -43,6 +44,14 @@ struct RunOptions {
 
   /// Returns the name under which `list`, `show` and `reset` know the lock.
   [[nodiscard]] std::string lock_name() const { return once_period ? "once:" + name : name; }
+
+  /// Returns when to start terminating the command if its lease, which ends at `expires_at`, is not
+  /// renewed. The command must be gone by that end, but renewals get at least the first two thirds
+  /// of the lease. For a lost lock, `expires_at` may be time_point::min().
+  [[nodiscard]] std::chrono::steady_clock::time_point termination_time(
+      std::chrono::steady_clock::time_point expires_at) const {
+    return std::max(expires_at, std::chrono::steady_clock::now()) - std::min(grace, expire / 3);
+  }
 };
 
 /// How `redis-lock run` and `once` must exit. If `signal` is not 0, it has ended the command or the
