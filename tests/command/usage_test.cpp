@@ -83,6 +83,35 @@ TEST_F(CommandUsage, AcceptsEveryUnambiguousName) {
   EXPECT_EQ(status_of(split("show --key-prefix ++ ++")), 0) << err();
 }
 
+TEST_F(CommandUsage, EscapesControlCharactersInEveryError) {
+  const std::string odd = "a\x1b[31m\nb";
+  for (const Words& words : {Words{odd},
+                             {"show", "x", odd},
+                             {"list", "--", odd},
+                             {"run", "-w", odd},
+                             {"run", "-E", odd},
+                             {"run", "x", "--" + odd},
+                             {"list", "--json=" + odd}}) {
+    EXPECT_EQ(status_of(words), 64);
+    EXPECT_THAT(err(), AllOf(HasSubstr("a\\x1b[31m\\x0ab"), Not(HasSubstr("\x1b"))));
+  }
+}
+
+TEST_F(CommandUsage, SuggestsOnlyCommandsThatAreSafeToPaste) {
+  for (const auto& [job, argument] :
+       std::vector<std::pair<std::string, std::string>>{{"report $(date)", "'report $(date)'"},
+                                                        {"a;b", "'a;b'"},
+                                                        {"it's", "NAME"},
+                                                        {"a\nb", "NAME"},
+                                                        {"-x", "NAME"}}) {
+    redis.string("SET", "once:" + job, "somebody");
+    EXPECT_EQ(status_of({"show", "--", job}), 1);
+    EXPECT_THAT(err(), HasSubstr("`show --once " + argument + '`'));
+  }
+  EXPECT_EQ(status_of({"run", name, "./my job"}), 64);
+  EXPECT_THAT(err(), HasSubstr("NAME -- './my job'"));
+}
+
 TEST_F(CommandUsage, NeverShowsThePasswordOfAMisplacedUri) {
   const auto socket = server.endpoint().unix_socket;
   const auto expect_secret = [this](const Words& words, const std::string& url) {

@@ -247,7 +247,8 @@ void mention_namesakes(Target target, const std::string& name) {
     mention([&] {
       if (!read_marker(target, job)) return;
       log_line("the job \"" + printable(job) +
-               "\" has a marker, so `once` skips it: see `show --once " + printable(job) + '`');
+               "\" has a marker, so `once` skips it: see `show --once " +
+               shell_argument(job, "NAME") + '`');
     });
   }
   for (const auto kind : {LockKind::permit, LockKind::reading}) {

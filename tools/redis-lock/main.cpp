@@ -206,7 +206,7 @@ void refuse_unknown_subcommand(const std::vector<std::string>& words) {
   const std::vector<std::string> known{"run", "once", "list", "show", "reset"};
   const auto& given = words.front();
   if (std::find(known.begin(), known.end(), given) != known.end()) return;
-  auto text = '"' + printable(given) + "\" is no subcommand";
+  auto text = '"' + given + "\" is no subcommand";
   for (const auto& one : known) {
     if (edit_distance(given, one) <= 2) text += ": do you mean \"" + one + "\"?";
   }
@@ -216,7 +216,7 @@ void refuse_unknown_subcommand(const std::vector<std::string>& words) {
 /// Throws CLI::ParseError if `word`, an unrecognised argument before "--", looks like an option.
 void refuse_unknown_option(const std::string& word, const std::string& subcommand) {
   if (word.compare(0, 1, "-") != 0) return;
-  auto text = '"' + printable(word) + "\" is no option of " + subcommand;
+  auto text = '"' + word + "\" is no option of " + subcommand;
   if (word == "-c")
     text += ": for a line of the shell write redis-lock " + subcommand + " NAME -- sh -c LINE";
   throw CLI::ParseError(text, CLI::ExitCodes::ExtrasError);
@@ -339,7 +339,7 @@ bool is_program(const std::string& word) {
 /// `once $JOB -- sh job.sh` would otherwise share the lock and the marker "sh" with other jobs.
 void refuse_program_as_name(const std::string& name, const std::string& subcommand) {
   if (!is_program(name)) return;
-  throw CLI::ParseError("the lock's name is missing before \"--\", and \"" + printable(name) +
+  throw CLI::ParseError("the lock's name is missing before \"--\", and \"" + name +
                             "\" is a program: write redis-lock " + subcommand + " NAME -- COMMAND",
                         CLI::ExitCodes::RequiredError);
 }
@@ -379,9 +379,9 @@ void read_name_and_command(const CLI::App& subcommand, std::vector<std::string> 
     }
   }
   if (!extra.empty() || rest.empty()) {
-    throw CLI::RequiredError("\"--\" and the command behind it, as in: redis-lock " +
-                             subcommand.get_name() + " NAME -- " +
-                             (extra.empty() ? "COMMAND" : printable(extra.front())));
+    throw CLI::RequiredError(
+        "\"--\" and the command behind it, as in: redis-lock " + subcommand.get_name() +
+        " NAME -- " + (extra.empty() ? "COMMAND" : shell_argument(extra.front(), "COMMAND")));
   }
   run.command = std::move(rest);
 }
@@ -409,6 +409,9 @@ std::optional<int> parse_arguments(const std::vector<std::string>& words,
   app.set_version_flag("--version", "redis-lock " + std::to_string(REDIS_LOCK_VERSION_MAJOR) + '.' +
                                         std::to_string(REDIS_LOCK_VERSION_MINOR) + '.' +
                                         std::to_string(REDIS_LOCK_VERSION_PATCH));
+  app.failure_message([](const CLI::App* failed, const CLI::Error& error) {
+    return CLI::FailureMessage::simple(failed, {error.get_name(), printable(error.what())});
+  });
   app.require_subcommand(1);
   add_run_subcommand(app, arguments);
   add_once_subcommand(app, arguments);

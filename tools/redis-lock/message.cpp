@@ -175,6 +175,14 @@ std::string printable(std::string_view text) {
   return safe;
 }
 
+std::string shell_argument(const std::string& text, const std::string& placeholder) {
+  if (text.empty() || text.front() == '-' || text.find('\'') != text.npos ||
+      printable(text) != text)
+    return placeholder;
+  const bool needs_quotes = text.find_first_of(" !\"#$&()*;<=>?[]^`{|}~") != text.npos;
+  return needs_quotes ? '\'' + text + '\'' : text;
+}
+
 void remember_credentials(const std::vector<std::string>& arguments) {
   std::string_view previous;
   for (const std::string_view argument : arguments) {

@@ -14,6 +14,10 @@ namespace redis_lock_command {
 /// UTF-8, and are escaped otherwise.
 [[nodiscard]] std::string printable(std::string_view text);
 
+/// Returns `text` as one argument of a command that a message suggests, in quotes if a shell needs
+/// them. Returns `placeholder` if the text would need escapes, or would be taken for an option.
+[[nodiscard]] std::string shell_argument(const std::string& text, const std::string& placeholder);
+
 /// Records the user names and passwords of the URIs among the program's arguments, wherever they
 /// stand, for without_credentials(). Call it before a thread is started.
 void remember_credentials(const std::vector<std::string>& arguments);
