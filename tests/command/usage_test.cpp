@@ -163,6 +163,17 @@ TEST_F(CommandUsage, HidesOnlyCredentials) {
   EXPECT_EQ(out(), "https://default.example.org is free\n");
 }
 
+TEST_F(CommandUsage, ShowsAnExistingNameThatResemblesAUri) {
+  const std::string lock = "redis://cache:main";
+  redis.string("MSET", "lock:" + lock, "somebody", "once:" + lock, "somebody");
+  for (const auto* line : {"show ", "show --json ", "show --once ", "show --once --json "}) {
+    EXPECT_EQ(status_of(split(line + lock)), 0);
+    EXPECT_THAT(out(), HasSubstr(lock)) << line;
+  }
+  EXPECT_EQ(status_of({"show", "redis://ann:s3cr3t"}), 1);
+  EXPECT_EQ(out(), "redis://*** is free\n");
+}
+
 TEST_F(CommandUsage, NeedsThreadsAndExplainsHowToGetThem) {
   ::setenv("LD_PRELOAD", REDIS_LOCK_REFUSED_THREAD, 1);
   const auto status = status_of(run({}, "true"));

@@ -57,6 +57,14 @@ std::string time_left_text(const std::optional<std::chrono::milliseconds>& time_
 /// passed a URI in place of the name.
 std::string name_text(const std::string& name) { return printable(without_credentials(name)); }
 
+/// Hides the credentials in the name of a lock or marker that was found in Redis. As an argument,
+/// redis://cache:main may be a user and a password without a host. But if it exists, it is a name.
+std::string existing_name(const std::string& name) {
+  const bool may_have_credentials =
+      name.find('@') != name.npos || name.find("password=") != name.npos;
+  return may_have_credentials ? without_credentials(name) : name;
+}
+
 /// Formats a value for --json. JSON must be UTF-8, so invalid bytes become U+FFFD.
 std::string json_text(const nlohmann::json& json, int indent) {
   return json.dump(indent, ' ', true, nlohmann::json::error_handler_t::replace);
@@ -77,8 +85,8 @@ class LockFormatter {
     return row;
   }
   [[nodiscard]] Row row(const HeldLock& lock) {
-    Row row{name_text(lock.name), printable(lock.owner), time_left_text(lock.time_left),
-            kind_name(lock.kind)};
+    Row row{printable(existing_name(lock.name)), printable(lock.owner),
+            time_left_text(lock.time_left), kind_name(lock.kind)};
     if (shows_waiters_) row.push_back(waiter_count_text(lock));
     return row;
   }
@@ -88,9 +96,8 @@ class LockFormatter {
   }
   [[nodiscard]] nlohmann::json json(const HeldLock& lock) {
     const auto waiting = waiter_count(lock);
-    nlohmann::json json{{"name", without_credentials(lock.name)},
-                        {"holder", lock.owner},
-                        {"kind", kind_name(lock.kind)}};
+    nlohmann::json json{
+        {"name", existing_name(lock.name)}, {"holder", lock.owner}, {"kind", kind_name(lock.kind)}};
     json["left_ms"] = lock.time_left ? nlohmann::json(lock.time_left->count()) : nullptr;
     json["waiters"] = waiting ? nlohmann::json(*waiting) : nullptr;
     return json;
@@ -353,7 +360,8 @@ int show_lock(const Target& target, const std::string& name, const OutputOptions
   if (output.json) {
     print_json(formatter.json(*held));
   } else {
-    std::cout << "name:    " << name_text(held->name) << "\nholder:  " << printable(held->owner)
+    std::cout << "name:    " << printable(existing_name(held->name))
+              << "\nholder:  " << printable(held->owner)
               << "\nleft:    " << time_left_text(held->time_left) << '\n';
     if (output.waiters) std::cout << "waiters: " << formatter.waiter_count_text(*held) << '\n';
   }
@@ -393,11 +401,12 @@ int show_marker(const Target& target, const std::string& name, const OutputOptio
   }
   if (output.json) {
     nlohmann::json json{
-        {"name", without_credentials(name)}, {"holder", marker->holder}, {"kind", "once"}};
+        {"name", existing_name(name)}, {"holder", marker->holder}, {"kind", "once"}};
     json["left_ms"] = marker->time_left ? nlohmann::json(marker->time_left->count()) : nullptr;
     print_json(json);
   } else {
-    std::cout << "name:      " << name_text(name) << "\nstored by: " << printable(marker->holder)
+    std::cout << "name:      " << printable(existing_name(name))
+              << "\nstored by: " << printable(marker->holder)
               << "\nleft:      " << time_left_text(marker->time_left) << '\n';
   }
   return Status::success;
