@@ -174,6 +174,14 @@ TEST_F(CommandUsage, ShowsAnExistingNameThatResemblesAUri) {
   EXPECT_EQ(out(), "redis://*** is free\n");
 }
 
+TEST_F(CommandUsage, MasksEachOfManySimilarAndLongPasswords) {
+  Words words{"list", "redis://ann:s3cr3t1@s3cr3t@h",
+              "redis://ann:" + std::string(50'000, 'x') + "s3cr3t@h"};
+  for (int i = 0; i < 500; ++i) words.push_back("redis://ann:s3cr3t" + std::to_string(i) + "@h");
+  EXPECT_EQ(status_of(words), 64);
+  EXPECT_THAT(split(err()), ::testing::Contains("redis://***@h").Times(502));
+}
+
 TEST_F(CommandUsage, NeedsThreadsAndExplainsHowToGetThem) {
   ::setenv("LD_PRELOAD", REDIS_LOCK_REFUSED_THREAD, 1);
   const auto status = status_of(run({}, "true"));

@@ -18,7 +18,10 @@
 #include <ctime>
 #include <iostream>
 #include <string>
+#include <utility>
 #include <vector>
+
+#include <redis_lock/detail/protocol/errors.hpp>
 
 namespace redis_lock_command {
 namespace {
@@ -60,23 +63,30 @@ bool is_control(std::uint32_t code) {
          (code >= 0xfff9 && code <= 0xfffb) || (code >= 0xe0000 && code <= 0xe007f);
 }
 
-/// A part of an argument that no message may show.
+/// One spelling of a part of an argument that no message may show.
 struct Secret {
-  /// The text that precedes the secret, such as "://". The same characters elsewhere are not
-  /// hidden, because a password may equal an ordinary word.
-  std::string lead;
-  /// The secret as it was given, and as messages may escape it.
-  std::array<std::string, 3> spellings;
+  /// The secret, after a lead such as "://". The same characters without the lead are not hidden,
+  /// because a password may equal an ordinary word.
+  std::string text;
+  std::size_t lead_size;
 };
 
-/// The secrets of the command line. They are added before any other thread starts.
+/// The secrets of the command line, sorted by text. They are added before any other thread starts.
 std::vector<Secret> secrets;
 
-void add_secret(std::string_view lead, std::string_view text) {
+/// Returns `text` as the library's errors spell it in the name of a lock.
+std::string as_in_library_errors(std::string_view text) {
+  const auto prefix = redis_lock::detail::error_prefix("", text);
+  const auto begin = prefix.find('"') + 1;
+  return prefix.substr(begin, prefix.rfind('"') - begin);
+}
+
+/// Records a secret as it was given, and as messages may escape it.
+void add_secret(const std::string& lead, std::string_view text) {
   if (text.empty()) return;
-  std::string in_ascii;  // as the library quotes the name of a lock
-  for (const char c : text) in_ascii += c >= ' ' && c <= '~' ? c : '?';
-  secrets.push_back({std::string{lead}, {std::string{text}, printable(text), printable(in_ascii)}});
+  for (const auto& spelling :
+       {std::string{text}, printable(text), printable(as_in_library_errors(text))})
+    secrets.push_back({lead + spelling, lead.size()});
 }
 
 /// Returns the part of `uri` after the "://" at `scheme_end` that may hold credentials. The result
@@ -102,17 +112,28 @@ std::string_view credentials_of(std::string_view uri, std::size_t scheme_end) {
   return is_for_redis && has_invalid_port ? rest : "";
 }
 
-/// Returns how many bytes at the start of `text` belong to `secret`, or 0 if none do. The library
-/// shortens a long name in its messages, so the first part of a secret counts if "..." follows it.
-std::size_t size_of_secret_at(std::string_view text, const Secret& secret) {
-  std::size_t longest = 0;
-  for (const auto& spelling : secret.spellings) {
-    const auto size =
-        static_cast<std::size_t>(std::ranges::mismatch(spelling, text).in2 - text.begin());
-    const bool is_cut = text.find("...\"", size - std::min<std::size_t>(size, 3)) <= size;
-    if (size == spelling.size() || is_cut) longest = std::max(longest, size);
+/// Returns where the longest secret at the start of `text` begins, after its lead, and where it ends.
+/// Both positions are 0 if there is no secret.
+///
+/// The library shortens a long name in its messages, so the first part of a secret counts if "..."
+/// follows it. A long first part always counts, so that the caller never compares it again.
+std::pair<std::size_t, std::size_t> secret_at(std::string_view text) {
+  constexpr std::size_t long_part = 64;
+  std::pair<std::size_t, std::size_t> found;
+  // The secrets from `first` to `last` are those that begin with the first `size` bytes of the text.
+  auto first = secrets.cbegin(), last = secrets.cend();
+  for (std::size_t size = 0; first != last; ++size) {
+    const bool is_cut = text.substr(size).starts_with("...\"");
+    if (size > first->lead_size && (size == first->text.size() || is_cut || size >= long_part))
+      found = {first->lead_size, size};
+    if (size == text.size()) break;
+    const auto next_byte = [size](const Secret& secret) {
+      return std::string_view{secret.text}.substr(size, 1);
+    };
+    first = std::ranges::lower_bound(first, last, text.substr(size, 1), {}, next_byte);
+    last = std::ranges::upper_bound(first, last, text.substr(size, 1), {}, next_byte);
   }
-  return longest;
+  return found;
 }
 
 /// Scope guard that blocks SIGPIPE and SIGTTOU, which a write can raise, in the calling thread.
@@ -196,25 +217,25 @@ void remember_credentials(const std::vector<std::string>& arguments) {
       // Without a scheme, only the option shows that the argument is meant as a URI.
       const auto begin = is_uri_option(argument) ? argument.substr(0, at).find('=') + 1 : 0;
       if (is_uri_option(argument) || is_uri_option(previous))
-        add_secret(argument.substr(0, begin), argument.substr(begin, at - begin));
+        add_secret(begin > 0 ? "=" : "", argument.substr(begin, at - begin));
     }
     previous = argument;
   }
+  std::ranges::sort(secrets, {}, &Secret::text);
 }
 
-std::string without_credentials(std::string text) {
-  for (std::size_t at = 0; at < text.size(); ++at) {
-    std::size_t size = 0;
-    for (const auto& secret : secrets) {
-      if (!std::string_view{text}.substr(0, at).ends_with(secret.lead)) continue;
-      size = std::max(size, size_of_secret_at(std::string_view{text}.substr(at), secret));
+std::string without_credentials(std::string_view text) {
+  std::string masked;
+  while (!text.empty()) {
+    const auto [begin, end] = secret_at(text);
+    if (end == 0) {
+      masked += text.front();
+    } else {
+      masked.append(text.substr(0, begin)).append(text[end - 1] == '@' ? "***@" : "***");
     }
-    if (size == 0) continue;
-    const std::string_view mask = text[at + size - 1] == '@' ? "***@" : "***";
-    text.replace(at, size, mask);
-    at += mask.size() - 1;
+    text.remove_prefix(std::max<std::size_t>(end, 1));
   }
-  return text;
+  return masked;
 }
 
 std::string error_text(const std::exception& error) {
@@ -234,7 +255,7 @@ std::size_t terminal_width(std::string_view text) {
 }
 
 void write_stderr(std::string_view message) {
-  const auto text = without_credentials(std::string{message});
+  const auto text = without_credentials(message);
   const WriteSignalsBlock no_signals;
   struct stat kind {};
   if (text.empty() || ::fstat(STDERR_FILENO, &kind) != 0) return;

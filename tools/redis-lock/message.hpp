@@ -22,7 +22,7 @@ namespace redis_lock_command {
 /// stand, for without_credentials(). Call it before a thread is started.
 void remember_credentials(const std::vector<std::string>& arguments);
 /// Returns `text` with "***" in place of the credentials that remember_credentials() has recorded.
-[[nodiscard]] std::string without_credentials(std::string text);
+[[nodiscard]] std::string without_credentials(std::string_view text);
 
 /// Returns the error's message without the prefix "redis_lock: ".
 [[nodiscard]] std::string error_text(const std::exception& error);
