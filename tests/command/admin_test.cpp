@@ -151,7 +151,7 @@ TEST_F(OperatorCommand, ListsReadersWritersAndPermits) {
   EXPECT_EQ(out(), "");
 }
 
-TEST_F(OperatorCommand, ShowsWhatIsFreeToAUserWhoMayOnlyRead) {
+TEST_F(OperatorCommand, ShowsFreeLocksToAReadOnlyUser) {
   redis.command("ACL", "SETUSER", "viewer", "on", ">pw", "~lock:*", "~shared-lock*",
                 "~semaphore:e*", "+scan", "+get", "+pttl", "+zrange", "+time");
   const auto uri = "unix://viewer:pw@" + server.endpoint().unix_socket;
@@ -251,7 +251,7 @@ TEST_F(OperatorCommand, UsesTheGivenPrefixes) {
   EXPECT_TRUE(redis.exists("lock:a"));
 }
 
-TEST_F(OperatorCommand, ResetsNothingWithoutAnAnswer) {
+TEST_F(OperatorCommand, ResetsNothingWithoutConfirmation) {
   held_by_somebody();
   EXPECT_EQ(status_of({"reset", name}), 64);
   EXPECT_THAT(err(), HasSubstr("--yes"));
@@ -278,7 +278,7 @@ TEST_F(OperatorCommand, ResetsAfterAYesInAnyLetterCase) {
   EXPECT_EQ(status_of({"reset", "--yes", name}), 1);
 }
 
-TEST_F(OperatorCommand, DoesNotResetAHolderThatCameMeanwhile) {
+TEST_F(OperatorCommand, DoesNotResetIfTheHolderChangedBeforeTheConfirmation) {
   held_by_somebody();
   auto terminal = on_terminal({"reset", name});
   ASSERT_TRUE(terminal.shows("which somebody holds? [y/N]"));
@@ -301,7 +301,7 @@ TEST_F(OperatorCommand, ReportsThatRedisIsUnreachable) {
   EXPECT_EQ(status_of(words), 69) << "the option counts, not REDIS_URL";
 }
 
-TEST_F(OperatorCommand, ShowsLettersThatTheLocaleHas) {
+TEST_F(OperatorCommand, EscapesNonAsciiNamesUnlessTheLocaleIsUtf8) {
   const std::string letters = "\xd0\xba\xd0\xbb\xd1\x8e\xd1\x87";        // Cyrillic
   redis.string("SET", "lock:" + letters, "x\xe2\x80\xae\xc2\x9by\x7f");  // bidi, C1, DEL
   ::setenv("LC_ALL", "C.UTF-8", 1);
@@ -380,7 +380,7 @@ class WaitersOfScripts : public CommandTest, public ::testing::WithParamInterfac
 };
 
 /// Over a Unix socket, a waiter is known by its attempts: if they are not, it counts as several, and others are left out.
-TEST_P(WaitersOfScripts, AttemptsDistinguishOneWaiterFromSeveral) {
+TEST_P(WaitersOfScripts, CountARetryingWaiterOnce) {
   std::string attempts;
   for (const char* const time : {"0.01", "0.01", "0.01", "20"}) {
     attempts += "EVALSHA " + std::string{GetParam()} + " 2 lock:a lock-signal:a its-id 30000\r\n";

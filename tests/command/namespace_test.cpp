@@ -211,7 +211,7 @@ TEST_F(Namespaces, GiveTheSameLockAsTheEquivalentPrefixes) {
   EXPECT_FALSE(redis_lock::FakeLock(server.uri(), name, options).try_lock());
 }
 
-TEST_F(Namespaces, LeaveTheKeysOfGuardedWritesAndTheNamesInErrors) {
+TEST_F(Namespaces, DoNotPrefixGuardedKeysOrNamesInErrors) {
   const Client client{server.uri("namespace=staging")};
   Lock lock{client, name};
   ASSERT_TRUE(lock.try_lock());

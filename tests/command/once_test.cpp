@@ -61,7 +61,7 @@ TEST_F(OnceCommand, FailureStoresNoMarker) {
   EXPECT_EQ(runs(), 2U);
 }
 
-TEST_F(OnceCommand, WaitsForARunAndRunsIfItFails) {
+TEST_F(OnceCommand, RunsTheJobIfTheRunItWaitedForFails) {
   for (const int status : {3, 0}) {
     auto runner = start(once({}, slow(status)));
     ASSERT_TRUE(exists("ready"));
@@ -76,7 +76,7 @@ TEST_F(OnceCommand, WaitsForARunAndRunsIfItFails) {
   }
 }
 
-TEST_F(OnceCommand, NamesTheHolderThatRunsIt) {
+TEST_F(OnceCommand, NamesTheHolderOfARunningJob) {
   auto runner = start(once({}, slow()));
   ASSERT_TRUE(exists("ready"));
   const auto host = redis_lock::host_and_pid().substr(0, redis_lock::host_and_pid().find(':'));

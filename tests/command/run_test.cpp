@@ -43,7 +43,7 @@ TEST_F(RunCommand, HoldsTheLockAndDescribesItToTheCommand) {
   EXPECT_TRUE(is_free());
 }
 
-TEST_F(RunCommand, DoesNotPassOnTheFenceOfAnother) {
+TEST_F(RunCommand, RemovesAnInheritedFencingTokenFromTheEnvironment) {
   ::setenv("REDIS_LOCK_FENCE", "7", 1);
   EXPECT_EQ(status_of(run({}, "echo fence: $REDIS_LOCK_FENCE")), 0);
   ::unsetenv("REDIS_LOCK_FENCE");
@@ -75,7 +75,7 @@ TEST_F(RunCommand, KeepsNoLockIfTheCommandCannotStart) {
   EXPECT_TRUE(is_free());
 }
 
-TEST_F(RunCommand, CountsUnderTheGivenPrefix) {
+TEST_F(RunCommand, KeepsTheFencingCounterUnderTheGivenPrefix) {
   EXPECT_EQ(status_of(run({"--fencing", "--fence-prefix", "f:"}, "exit 0")), 0);
   EXPECT_EQ(redis.string("GET", "f:" + name), "1");
   EXPECT_EQ(status_of(run({"--fence-prefix", "f:"}, "exit 0")), 64) << "there is no --fencing";
@@ -89,7 +89,7 @@ TEST_F(RunCommand, RenewsItsLease) {
   EXPECT_EQ(child.exit_code(), 0) << "otherwise it was lost";
 }
 
-TEST_F(RunCommand, HasNoConnectionAndNoSignalBlocked) {
+TEST_F(RunCommand, PassesNoSocketOrBlockedSignalToTheCommand) {
   EXPECT_EQ(status_of(run({}, "ls -l /proc/self/fd; grep SigBlk /proc/self/status")), 0);
   EXPECT_THAT(out(), Not(HasSubstr("socket:")));
   EXPECT_THAT(out(), HasSubstr("SigBlk:\t0000000000000000"));
@@ -171,7 +171,7 @@ TEST_F(RunCommand, NamesTheCommandThatCannotBeExecuted) {
   EXPECT_TRUE(is_free());
 }
 
-TEST_F(RunCommand, RunsAsManyAsThereAreSlots) {
+TEST_F(RunCommand, RunsOneCommandPerSlot) {
   auto one = start(run({"--slots", "2"}, until_signalled("one"))),
        two = start(run({"--slots", "2"}, until_signalled("two")));
   ASSERT_TRUE(exists("one"));
@@ -196,7 +196,7 @@ TEST_F(RunCommand, EndsTheCommandWhenItsSlotIsLost) {
   EXPECT_EQ(status_of(child), 75);
 }
 
-TEST_F(RunCommand, RefusesSlotsThatMakeNoSense) {
+TEST_F(RunCommand, RefusesInvalidUsesOfSlots) {
   EXPECT_EQ(status_of(run({"--slots", "0"}, "exit 0")), 64);
   EXPECT_EQ(status_of(run({"--slots", "2147483649"}, "exit 0")), 64);
   EXPECT_EQ(status_of(run({"--slots", "2", "--fencing"}, "exit 0")), 64);

@@ -25,7 +25,7 @@ TEST_F(ServerOfCommand, NamesTheSourceOfAWrongUri) {
   EXPECT_THAT(err(), HasSubstr("64 KiB"));
 }
 
-TEST_F(ServerOfCommand, IsReadFromAFileAsPeopleSaveIt) {
+TEST_F(ServerOfCommand, IsReadFromFilesWithVariousEncodingsAndLineEnds) {
   std::string in_utf16;
   for (const char letter : "\r\n" + server.uri() + "\r\n") in_utf16.append({letter, '\0'});
   const auto swapped = '\0' + in_utf16.substr(0, in_utf16.size() - 1);
@@ -277,7 +277,7 @@ TEST_F(ServerOfCommand, LocksOnTheSameServerInsideACommand) {
   EXPECT_THAT(err(), HasSubstr("\"inner\" is held by somebody"));
 }
 
-TEST_F(ServerOfCommand, GuessesNoServerInsideACommand) {
+TEST_F(ServerOfCommand, HasNoDefaultInANestedCall) {
   EXPECT_EQ(status_of(run({"--hide-url"}, std::string(REDIS_LOCK_COMMAND) + " list")), 64);
   EXPECT_THAT(err(), HasSubstr("no server is guessed"));
 }

@@ -50,7 +50,7 @@ class SignalledRun : public CommandTest {
 
 // The lock is lost.
 
-TEST_F(SignalledRun, EndsTheCommandThoughItsMessageIsNotRead) {
+TEST_F(SignalledRun, EndsTheCommandEvenIfNobodyReadsStandardError) {
   for (const bool is_pipe_full : {true, false}) {  // or else closed
     std::filesystem::remove(file("pid"));
     int ends_of_pipe[2];
@@ -96,7 +96,7 @@ TEST_F(SignalledRun, EndsTheCommandThoughTheTerminalStopsOutput) {
   EXPECT_TRUE(ends(command));
 }
 
-TEST_F(SignalledRun, EndsTheCommandsChildrenInTheForegroundToo) {
+TEST_F(SignalledRun, EndsTheCommandsChildrenOnATerminal) {
   auto terminal = on_terminal(harsh(stubborn_child() + stubborn("pid")));
   const auto command = pid_in("pid"), child = pid_in("child");
   redis.command("DEL", key);
@@ -131,7 +131,7 @@ TEST_F(SignalledRun, EndsProcessesInAnotherSession) {
   }
 }
 
-TEST_F(SignalledRun, EndsAllWhenItIsKilled) {
+TEST_F(SignalledRun, EndsTheProcessTreeIfRedisLockIsKilled) {
   auto child = start(harsh(stubborn_child() + stubborn("pid")));
   const auto command = pid_in("pid"), grandchild = pid_in("child");
   child.kill(SIGKILL);
@@ -139,7 +139,7 @@ TEST_F(SignalledRun, EndsAllWhenItIsKilled) {
   EXPECT_TRUE(ends(grandchild));
 }
 
-TEST_F(SignalledRun, EndsAllWhenItsGuardianIsKilled) {
+TEST_F(SignalledRun, EndsTheProcessTreeIfTheGuardianIsKilled) {
   for (const bool has_reported_start : {true, false}) {
     for (const auto* const each : {"pid", "child"}) std::filesystem::remove(file(each));
     if (!has_reported_start) ::setenv("LD_PRELOAD", REDIS_LOCK_INHERITED_PIPE, 1);
@@ -178,13 +178,13 @@ TEST_F(SignalledRun, HasEndedTheCommandWhenTheLeaseEnds) {
 }
 
 /// As if the command ran as another user, by sudo or a set-user-ID bit.
-class ForeignCommand : public SignalledRun {
+class CommandOfAnotherUser : public SignalledRun {
  protected:
-  ForeignCommand() { ::setenv("LD_PRELOAD", REDIS_LOCK_REFUSED_KILL, 1); }
-  ~ForeignCommand() override { ::unsetenv("LD_PRELOAD"); }
+  CommandOfAnotherUser() { ::setenv("LD_PRELOAD", REDIS_LOCK_REFUSED_KILL, 1); }
+  ~CommandOfAnotherUser() override { ::unsetenv("LD_PRELOAD"); }
 };
 
-TEST_F(ForeignCommand, ThatCannotBeSignalledIsReported) {
+TEST_F(CommandOfAnotherUser, IsReportedIfItCannotBeSignalled) {
   auto child = start(run({}, until_signalled() + "; exit 5"));
   ASSERT_TRUE(exists("ready"));
   child.kill(SIGTERM);
@@ -193,7 +193,7 @@ TEST_F(ForeignCommand, ThatCannotBeSignalledIsReported) {
   EXPECT_EQ(child.exit_code(), 5);
 }
 
-TEST_F(ForeignCommand, ThatCannotBeEndedHasItsOwnStatus) {
+TEST_F(CommandOfAnotherUser, GivesStatus77IfItCannotBeTerminated) {
   auto child = start(harsh(until_signalled()));
   ASSERT_TRUE(exists("ready"));
   redis.command("DEL", key);
@@ -239,7 +239,7 @@ TEST_F(SignalledRun, KeepsIgnoredSignalsIgnored) {
   EXPECT_EQ(child.exit_code(), 3);
 }
 
-TEST_F(SignalledRun, PassesOnWhatTheScriptsShellIgnores) {
+TEST_F(SignalledRun, ForwardsSigintAsABackgroundJobOfAScript) {
   // Behind &, a shell without job control ignores INT and QUIT.
   const auto in_script = [&](const std::string& options, const std::string& command) {
     return in_background([&] {
@@ -387,7 +387,7 @@ os.waitpid(step, 0))";
   EXPECT_EQ(child.exit_code(), 75);
 }
 
-TEST_F(RunningStep, IsKilledByATimeoutThatKillsLater) {
+TEST_F(RunningStep, IsKilledByTimeoutWithKillAfter) {
   for (const std::string options : {"-k 0.1", "-s TERM --kill-after=0.1"}) {
     auto child = started(run({}, "exec timeout " + options + " 600 ./step"));
     child.kill(SIGTERM);
@@ -474,7 +474,7 @@ TEST_F(SignalledRun, PassesTheTerminalsSignalsToACommandOfAnotherGroup) {
   EXPECT_TRUE(gets_free());
 }
 
-TEST_F(SignalledRun, WithASingleChildSignalsOnlyThatAndEndsTheRest) {
+TEST_F(SignalledRun, SingleChildSignalsOnlyTheCommandAndEndsLeftoverProcesses) {
   const std::string rest =
       "sh -c 'trap \"touch heard; exit\" TERM; touch ready; while :; do sleep 0.01; done' & ";
   auto child =
@@ -542,7 +542,7 @@ TEST_F(RunAsInit, LeavesNoZombieWhileItWaits) {
   EXPECT_EQ(status_of(init), 128 + SIGTERM);
 }
 
-TEST_F(RunAsInit, EndsItsCommandThoughProcIsThatOfTheMachine) {
+TEST_F(RunAsInit, EndsItsCommandEvenIfProcBelongsToTheHost) {
   const auto start_in_container = [&](const std::string& options, const std::string& script) {
     return container("exec $COMMAND run " + options + " " + name + " -- sh -c '" + script + "'",
                      false);
@@ -568,13 +568,13 @@ TEST_F(RunAsInit, ReportsWhichSignalEndedItsCommand) {
 
 // Times. Each limit would be exceeded by far if it did not hold.
 
-class RunWithoutAnswer : public SignalledRun {
+class RunDuringOutage : public SignalledRun {
  protected:
   static constexpr auto patient = "connect_timeout=60s&command_timeout=60s&retry_for=60s";
   RedisServer other;
 };
 
-TEST_F(RunWithoutAnswer, EndsItsWaitInTime) {
+TEST_F(RunDuringOutage, StopsWaitingAtTheTimeLimit) {
   for (const bool is_gone : {false, true}) {
     is_gone ? other.kill() : other.pause();
     const Stopwatch watch;
@@ -585,7 +585,7 @@ TEST_F(RunWithoutAnswer, EndsItsWaitInTime) {
   }
 }
 
-TEST_F(RunWithoutAnswer, IsCutShortInItsOnlyAttempt) {
+TEST_F(RunDuringOutage, SignalInterruptsTheAttemptOfNoWait) {
   other.pause();
   const Stopwatch watch;
   auto child = start(run({"--no-wait"}, "true"), other.uri(patient));
@@ -596,7 +596,7 @@ TEST_F(RunWithoutAnswer, IsCutShortInItsOnlyAttempt) {
   other.resume();
 }
 
-TEST_F(RunWithoutAnswer, WaitsPastRetryForUntilTheServerReturns) {
+TEST_F(RunDuringOutage, WaitsPastRetryForUntilTheServerReturns) {
   other.kill();
   auto child = start(run({"--wait", "1m"}, "exit 3"), other.uri("retry_for=50ms"));
   std::this_thread::sleep_for(500ms);
@@ -604,7 +604,7 @@ TEST_F(RunWithoutAnswer, WaitsPastRetryForUntilTheServerReturns) {
   EXPECT_EQ(child.exit_code(), 3);
 }
 
-TEST_F(RunWithoutAnswer, WaitsPastRetryForDuringTransientRefusals) {
+TEST_F(RunDuringOutage, WaitsPastRetryForDuringTransientRefusals) {
   Redis its{other.uri()};
   its.command("CONFIG", "SET", "min-replicas-to-write", "1");
   auto child = start(run({"--wait", "1m"}, "exit 3"), other.uri("retry_for=0"));
@@ -613,7 +613,7 @@ TEST_F(RunWithoutAnswer, WaitsPastRetryForDuringTransientRefusals) {
   EXPECT_EQ(child.exit_code(), 3) << err();
 }
 
-TEST_F(RunWithoutAnswer, DoesNotWaitAfterAFinalError) {
+TEST_F(RunDuringOutage, DoesNotWaitAfterAFinalError) {
   Redis{other.uri()}.command("CONFIG", "SET", "maxmemory", "1");
   const Stopwatch watch;
   EXPECT_NE(status_of(run({"--wait", "1m"}, "true"), other.uri()), 0);
@@ -621,7 +621,7 @@ TEST_F(RunWithoutAnswer, DoesNotWaitAfterAFinalError) {
   EXPECT_LT(watch.elapsed(), soon);
 }
 
-TEST_F(RunWithoutAnswer, ReportsAConflictEvenIfTheHolderQueryGetsNoReply) {
+TEST_F(RunDuringOutage, ReportsAConflictEvenIfTheHolderQueryGetsNoReply) {
   held_by_somebody();
   Proxy proxy{server.endpoint()};
   proxy.inject("GET", Fault::lose_reply_and_stall);
@@ -679,7 +679,7 @@ TEST_F(InShell, ReadsTheTerminalAfterReturningToTheForeground) {
   shell.type("exit\n");
 }
 
-TEST_F(InShell, IsInterruptedInTheForegroundAfterTheBackground) {
+TEST_F(InShell, GetsCtrlCAfterReturningToTheForeground) {
   shell.type(
       line("trap \"echo hea\"\"rd; exit 3\" INT; echo re\"\"ady; while :; do sleep 0.02; done") +
       " &\n");
