@@ -256,13 +256,11 @@ inline constexpr const char* descriptor_limit_message{
 }
 
 /// Returns the prefix of an error message, which names the operation and the lock. A name may have
-/// any bytes, so it is cut to 64 bytes, and unprintable ones become '?'.
+/// any bytes, so only the visible_text() of its first 64 bytes is shown.
 [[nodiscard]] inline std::string error_prefix(std::string_view operation, std::string_view name) {
   constexpr std::size_t most = 64;
   std::string text{"redis_lock: "};
-  text.append(operation).append(" of \"");
-  for (const char c : name.substr(0, most)) text += c >= ' ' && c <= '~' ? c : '?';
-  return text.append(name.size() > most ? "...\": " : "\": ");
+  return text.append(operation).append(" of \"").append(visible_text(name, most)).append("\": ");
 }
 
 /// Converts a Failure to the public Error, with a message that names the operation and the lock.

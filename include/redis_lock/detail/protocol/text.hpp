@@ -1,7 +1,7 @@
 #pragma once
 
 // Parsing of text, mainly of what people write: durations, and URIs that were copied from a file or
-// a message.
+// a message. Also prepares such text for error messages.
 
 #include <algorithm>
 #include <array>
@@ -9,6 +9,7 @@
 #include <cstddef>
 #include <optional>
 #include <ratio>
+#include <string>
 #include <string_view>
 #include <utility>
 #include <vector>
@@ -95,6 +96,38 @@ inline constexpr const char* duration_forms =
     if (first <= character && character <= last) return first.size();
   }
   return 0;
+}
+
+/// If `text` begins with a valid and visible UTF-8 character, returns that character's size in
+/// bytes. Otherwise returns 0.
+[[nodiscard]] inline std::size_t visible_prefix_size(std::string_view text) {
+  if (invisible_prefix_size(text) > 0) return 0;
+  using Range = std::pair<std::string_view, std::string_view>;
+  const auto continues = [](char byte) { return (byte & 0xc0) == 0x80; };
+  // The ranges leave out overlong forms and surrogates (RFC 3629), and the invisible tags.
+  for (const auto& [first, last] :
+       {Range{" ", "~"}, Range{"\xc2\x80", "\xdf\xbf"}, Range{"\xe0\xa0\x80", "\xed\x9f\xbf"},
+        Range{"\xee\x80\x80", "\xef\xbf\xbf"}, Range{"\xf0\x90\x80\x80", "\xf3\x9f\xbf\xbf"}}) {
+    const auto character = text.substr(0, first.size());
+    if (character.size() < first.size() || character < first || last < character) continue;
+    if (std::all_of(character.begin() + 1, character.end(), continues)) return first.size();
+  }
+  return 0;
+}
+
+/// Returns `text` for a message, with a '?' for each byte that is not part of a visible UTF-8
+/// character. A text of more than `most` bytes is cut between two characters, and ends with "...".
+[[nodiscard]] inline std::string visible_text(std::string_view text,
+                                              std::size_t most = std::string::npos) {
+  std::string shown;
+  while (shown.size() < text.size()) {
+    const auto rest = text.substr(shown.size());
+    const auto size = visible_prefix_size(rest);
+    const auto character = size > 0 ? rest.substr(0, size) : "?";
+    if (shown.size() + character.size() > most) return shown + "...";
+    shown += character;
+  }
+  return shown;
 }
 
 /// Returns a URI without what may surround it in a file or a message: spaces, line ends, other
