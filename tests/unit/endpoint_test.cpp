@@ -397,6 +397,52 @@ TEST(MalformedUri, NeverShowsItsPasswordWhateverIsCutOrInserted) {
   }
 }
 
+TEST(MalformedUri, HasAPasswordAfterAWrongSeparator) {
+  for (const std::string head :
+       {"redis://h", "redis://h/0", "redis://ann:pw@h/0", "h", "unix:///s", "redis+cluster://h,i",
+        "redis+sentinel://h,i/m", "redis+sentinel://h:1/m/0", "rediss://h?ca_file=/f",
+        "rediss://h?server_name=h"}) {
+    for (const auto* separator :
+         {"&", ";", ",", "/", " ", "", "#", "\\&", "&amp;", "%3F", "&db=1&"}) {
+      for (const auto* name : {"sentinel_password=", "password=", "Password="}) {
+        for (const auto* password : {"sesame", "a@sesame", "sesame@a", "a/sesame", "sesame:1",
+                                     "a&sesame=", "a?sesame=", "sesame%"}) {
+          const auto uri = head + separator + name + password;
+          ASSERT_THAT(complaint(uri), AllOf(HasSubstr("malformed"), Not(HasSubstr("sesame"))))
+              << uri;
+        }
+      }
+    }
+  }
+  EXPECT_THAT(complaint("redis+sentinel://h/m&sentinel_password=x"),
+              HasSubstr("'?' before the first parameter"));
+  EXPECT_THAT(complaint("redis://h?password=x"), HasSubstr("\"password\"; known are"));
+  EXPECT_EQ(parsed("redis+sentinel://:password=@h/passwords&a=b?sentinel_password=password="),
+            "password=password= sentinels <h>26379 master=passwords&a=b password=password= ");
+}
+
+TEST(MalformedUri, NeverShowsTheSentinelsPasswordWhateverIsMistyped) {
+  const std::string whole = "redis+sentinel://h,i/m/0?db=0&sentinel_password=sesame";
+  for (std::size_t at = 0; at < whole.find("sesame"); ++at) {
+    expect_secret(std::string{whole}.erase(at, 1), "sesame");
+    for (char typed = ' '; typed <= '~'; ++typed) {
+      expect_secret(std::string{whole}.insert(at, 1, typed), "sesame");
+      expect_secret(std::string{whole}.replace(at, 1, 1, typed), "sesame");
+    }
+  }
+}
+
+TEST(Secrets, AreRemovedFromTheNameOfAServer) {
+  for (const auto& [uri, shown] : Uris{{"redis://h&auth=sesame", "h&***:6379"},
+                                       {"redis://h -a sesame", "h ***:6379"},
+                                       {"redis://ann%3Asesame%40h", "[***]:6379"},
+                                       {"unix:///ann:sesame@/s", "***"},
+                                       {"unix:///s&pass=sesame", "/s&***"},
+                                       {"unix:///a b/c=d/redis@1", "/a b/c=d/redis@1"},
+                                       {"redis://[fe80::1%25lo]", "[fe80::1%lo]:6379"}})
+    EXPECT_EQ(redis_lock::detail::text_of(Endpoint::parse(uri)), shown);
+}
+
 /// An environment variable for one test.
 class EnvironmentVariable : public ::testing::Test {
  protected:

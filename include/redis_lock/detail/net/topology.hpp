@@ -237,7 +237,8 @@ class Topology : Pinned {
     if (master.is_nil()) {
       // If the name has worked before, the sentinel is probably just being reconfigured.
       throw Failure{errc::server_error,
-                    "it knows no master of the name \"" + endpoint_.sentinel->master_name + '"',
+                    "it knows no master of the name \"" +
+                        without_misplaced_password(endpoint_.sentinel->master_name) + '"',
                     has_reached_a_master_ ? Failure::Kind::transient : Failure::Kind::final};
     }
     expect_reply(master, master.kind == Reply::Kind::array, command);

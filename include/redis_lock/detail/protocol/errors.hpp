@@ -303,14 +303,14 @@ inline void expect_reply(const Reply& reply, bool has_expected_type, const char*
 /// Returns "host:port", with an IPv6 address in brackets.
 [[nodiscard]] inline std::string text_of(const Address& server) {
   const bool is_literal = server.host.find(':') != std::string::npos;  // an IPv6 address
-  const auto host = is_literal ? '[' + server.host + ']' : server.host;
-  return host + ':' + std::to_string(server.port);
+  const auto host = without_misplaced_password(server.host);
+  return (is_literal ? '[' + host + ']' : host) + ':' + std::to_string(server.port);
 }
 
 /// Returns the socket path or "host:port" of an endpoint that is a single server.
 [[nodiscard]] inline std::string text_of(const Endpoint& endpoint) {
   return endpoint.unix_socket.empty() ? text_of(Address{endpoint.host, endpoint.port})
-                                      : endpoint.unix_socket;
+                                      : without_misplaced_password(endpoint.unix_socket, "&;?");
 }
 
 /// Returns " (from <origin>)", to append to a server's address in a message. Returns an empty

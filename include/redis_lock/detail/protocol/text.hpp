@@ -130,6 +130,16 @@ inline constexpr const char* duration_forms =
   return shown;
 }
 
+/// Returns a host, a path or the name of a master for a message. A mistake in a URI can put
+/// credentials or parameters into such a name. So a name that contains `user:password@` is masked
+/// completely, and any other name after the first of the `separators`.
+[[nodiscard]] inline std::string without_misplaced_password(std::string_view name,
+                                                            const char* separators = "&;?= ") {
+  if (name.find('@', name.find(':')) != name.npos) return "***";
+  const auto end = name.find_first_of(separators);
+  return end == name.npos ? visible_text(name) : visible_text(name.substr(0, end + 1)) + "***";
+}
+
 /// Returns a URI without what may surround it in a file or a message: spaces, line ends, other
 /// invisible characters and pairs of quotation marks.
 [[nodiscard]] inline std::string_view without_blanks_and_quotes(std::string_view text) {
