@@ -38,6 +38,8 @@ TEST_F(Fencing, TokenNeedsAnAcquisitionWithTheOption) {
   Lock plain{client, name};
   plain.lock();
   EXPECT_EQ(error_of([&] { return plain.fencing_token(); }), errc::not_owned);
+  EXPECT_THAT(message_of([&] { return plain.fencing_token(); }),
+              AllOf(HasSubstr("set Options::fencing"), Not(HasSubstr("not held"))));
   EXPECT_FALSE(redis.exists(fence));
   Lock lock{client, name, fenced()};
   EXPECT_EQ(error_of([&] { return lock.fencing_token(); }), errc::not_owned);

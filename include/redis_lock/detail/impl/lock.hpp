@@ -6,6 +6,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <stdexcept>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -53,8 +54,16 @@ template <class Backend>
 std::uint64_t GuardingLock<Backend>::fencing_token() const {
   const auto lease = this->state().latest_lease();
   if (lease && lease->fencing_token != 0) return lease->fencing_token;
-  throw detail::error_of("fencing_token", this->name(),
-                         {errc::not_owned, "it was not acquired with fencing"});
+  if (this->state().options().fencing) {
+    throw detail::error_of("fencing_token", this->name(),
+                           {errc::not_owned, "it was not acquired with fencing"});
+  }
+  // The lock may well be held, so replace the whole message, which would end with the code's text.
+  Error error{errc::not_owned, {}};
+  static_cast<std::runtime_error&>(error) =
+      std::runtime_error{detail::error_prefix("fencing_token", this->name()) +
+                         "it was not acquired with fencing: set Options::fencing"};
+  throw Error{error};
 }
 
 template <class Backend>
