@@ -102,6 +102,17 @@ class Leader {
 #include <redis_lock/detail/impl/leader.hpp>
 #endif
 
+#else
+
+// Makes the compiler say why Leader is missing. The class has its own namespace, so that a
+// program's forward declaration of redis_lock::Leader does not become deprecated.
+namespace redis_lock {
+namespace detail::needs_cxx20 {
+class [[deprecated("Leader needs C++20 with std::jthread: compile with -std=c++20")]] Leader;
+}  // namespace detail::needs_cxx20
+using namespace detail::needs_cxx20;
+}  // namespace redis_lock
+
 #endif
 
 #include <redis_lock/detail/base/restore_macros.hpp>
