@@ -75,15 +75,15 @@ Reply GuardingLock<Backend>::guarded_eval(std::string_view script,
 }
 
 template <class Backend>
-Reply GuardingLock<Backend>::guarded_once(const std::string& done, std::chrono::milliseconds ttl,
-                                          std::string_view script,
+Reply GuardingLock<Backend>::guarded_once(const std::string& result_key,
+                                          std::chrono::milliseconds ttl, std::string_view script,
                                           const std::vector<std::string>& keys,
                                           const std::vector<std::string>& arguments) {
   detail::require(ttl > ttl.zero(), "ttl must be positive");
-  detail::require_size("done", done, detail::size_limit::name);
+  detail::require_size("result_key", result_key, detail::size_limit::name);
   detail::validate_guarded_script(script, keys, arguments);
   const auto expire = std::to_string(detail::clamp_duration(ttl).count());
-  const detail::KeptReply kept{done, expire};
+  const detail::KeptReply kept{result_key, expire};
   return this->state().evaluate("guarded_once", script, keys, arguments, &kept);
 }
 
