@@ -173,8 +173,23 @@ TEST_F(Guarded, OnceThatFailsMayRunAgain) {
   EXPECT_THAT(run("return redis.error_reply('EMPTY')"), HasSubstr("EMPTY"));
   EXPECT_FALSE(redis.exists(done));
   redis.command("SET", done, "of another program");
-  EXPECT_THAT(run("return redis.call('SET', KEYS[1], 1)"), HasSubstr(done + " keeps no reply"));
+  EXPECT_THAT(run("return redis.call('SET', KEYS[1], 1)"), HasSubstr(done + "\" holds other data"));
   EXPECT_FALSE(redis.exists(data));
+}
+
+TEST_F(Guarded, OnceKeepsDataThatItsScriptWritesUnderTheResultKey) {
+  lock.lock();
+  for (const auto* script : {"redis.call('INCR', KEYS[1])", "redis.call('LPUSH', KEYS[1], 1)"}) {
+    redis.command("DEL", data);
+    const auto write = [&] { lock.guarded_once(data, 1h, script, {data}); };
+    EXPECT_THAT(message_of<Error>(write), HasSubstr("was written by the script"));
+    EXPECT_EQ(redis.integer("PTTL", data), -1);
+    const auto written = redis.string("DUMP", data);
+    EXPECT_THAT(message_of<Error>(write), HasSubstr("holds other data"));
+    EXPECT_EQ(redis.string("DUMP", data), written);
+  }
+  redis.command("DEL", data);
+  EXPECT_EQ(lock.guarded_once(data, 1h, "return 7", {data}).integer, 7) << "only a write conflicts";
 }
 
 TEST_F(Guarded, AfterTheLeaseIsLostWithoutAskingRedis) {
