@@ -112,6 +112,21 @@ TEST_F(Guarded, ScriptSeesItsKeysAndArgumentsOnly) {
   EXPECT_EQ(lock.guarded_eval("return #KEYS + #ARGV").integer, 0);
 }
 
+TEST_F(Guarded, TakesItsArgumentsInAllFormsOfAVector) {
+  lock.lock();
+  constexpr auto join = "return table.concat(ARGV, ',')";
+  std::vector<std::string> both{"a", "b"};
+  const std::initializer_list<std::string> list{"a", "b"};
+  for (const auto& reply :
+       {lock.guarded_eval(join, {}, both), lock.guarded_eval(join, {}, {both}),
+        lock.guarded_eval(join, {}, std::vector<std::string>{"a", "b"}),
+        lock.guarded_eval(join, {}, list), lock.guarded_eval(join, {}, std::ref(both)),
+        lock.guarded_eval(join, {}, {"a", "b"}), lock.guarded_eval(join, {}, {{"ax", 1}, both[1]}),
+        lock.guarded_eval(join, {}, {both.begin(), both.end()}),
+        std::invoke(&Lock::guarded_eval, lock, join, std::vector<std::string>{}, both)})
+    EXPECT_EQ(reply.text, "a,b");
+}
+
 TEST_F(Guarded, SetStoresWithOrWithoutExpiry) {
   lock.lock();
   EXPECT_THROW(lock.guarded_set(data, "value", 0ms), std::invalid_argument);

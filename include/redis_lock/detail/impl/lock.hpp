@@ -67,24 +67,23 @@ std::uint64_t GuardingLock<Backend>::fencing_token() const {
 }
 
 template <class Backend>
-Reply GuardingLock<Backend>::guarded_eval(std::string_view script,
-                                          const std::vector<std::string>& keys,
-                                          const std::vector<std::string>& arguments) {
-  detail::validate_guarded_script(script, keys, arguments);
-  return this->state().evaluate("guarded_eval", script, keys, arguments);
+Reply GuardingLock<Backend>::guarded_eval(std::string_view script, const detail::StringList& keys,
+                                          const detail::StringList& arguments) {
+  detail::validate_guarded_script(script, keys.strings(), arguments.strings());
+  return this->state().evaluate("guarded_eval", script, keys.strings(), arguments.strings());
 }
 
 template <class Backend>
 Reply GuardingLock<Backend>::guarded_once(const std::string& result_key,
                                           std::chrono::milliseconds ttl, std::string_view script,
-                                          const std::vector<std::string>& keys,
-                                          const std::vector<std::string>& arguments) {
+                                          const detail::StringList& keys,
+                                          const detail::StringList& arguments) {
   detail::require(ttl > ttl.zero(), "ttl must be positive");
   detail::require_size("result_key", result_key, detail::size_limit::name);
-  detail::validate_guarded_script(script, keys, arguments);
+  detail::validate_guarded_script(script, keys.strings(), arguments.strings());
   const auto expire = std::to_string(detail::clamp_duration(ttl).count());
   const detail::KeptReply kept{result_key, expire};
-  return this->state().evaluate("guarded_once", script, keys, arguments, &kept);
+  return this->state().evaluate("guarded_once", script, keys.strings(), arguments.strings(), &kept);
 }
 
 template <class Backend>

@@ -1,0 +1,42 @@
+#pragma once
+
+// The parameter type for the keys and the arguments of a guarded script.
+
+#include <cstddef>
+#include <string>
+#include <type_traits>
+#include <utility>
+#include <vector>
+
+namespace redis_lock::detail {
+
+/// A parameter that accepts whatever a `const std::vector<std::string>&` accepts, but makes the
+/// compiler warn about `{number, text}`. That list looks like two values, but selects the vector's
+/// constructor for `number` copies of `text`.
+class StringList : private std::vector<std::string> {
+  using Strings = std::vector<std::string>;
+
+ public:
+  using Strings::Strings;
+  StringList() = default;
+  /// Refers to `strings`, which must outlive this object.
+  StringList(const Strings& strings) noexcept : borrowed_(&strings) {}
+  /// Accepts an application's type that converts to a vector.
+  template <class Other, class = std::enable_if_t<std::is_convertible_v<Other, Strings> &&
+                                                  !std::is_base_of_v<Strings, std::decay_t<Other>>>>
+  StringList(Other&& other) {
+    Strings converted = std::forward<Other>(other);
+    swap(converted);
+  }
+  // clang-format off
+  [[deprecated("{number, text} repeats the text: write {std::to_string(number), text}")]]
+  StringList(std::size_t count, const std::string& text) : Strings(count, text) {}
+  // clang-format on
+
+  [[nodiscard]] const Strings& strings() const noexcept { return borrowed_ ? *borrowed_ : *this; }
+
+ private:
+  const Strings* borrowed_ = nullptr;  // null if the base class holds the strings
+};
+
+}  // namespace redis_lock::detail
