@@ -111,6 +111,8 @@ bool use_several(const redis_lock::Client& client) {
   redis_lock::MultiLock locks(client, {"b", "a"}, options());
   const std::lock_guard guard(locks);
   locks.throw_if_lost();
+  locks.guarded_eval("return 1");
+  locks.guarded_once("result", 1s, "return 1", {"key", "key"}, {std::to_string(1), "argument"});
 #ifdef __cpp_lib_jthread
   if (locks.lock(locks.at("a").lost_token())) return true;
   if (locks.try_lock_for(1.5s, {})) return true;

@@ -50,6 +50,11 @@ void forget_to_convert_a_number(redis_lock::Lock& lock, unsigned count, const st
   lock.guarded_once("", 1h, "", {"key"}, {count, id});  // expected-error {{std::to_string}}
 }
 
+void forget_to_convert_a_number(redis_lock::MultiLock& locks) {
+  locks.guarded_eval("", {}, {3, "id"});          // expected-error {{std::to_string}}
+  locks.guarded_once("", 1h, "", {}, {3, "id"});  // expected-error {{std::to_string}}
+}
+
 void use_what_permits_have_not(redis_lock::Semaphore& semaphore) {
   semaphore.release();
   semaphore.guarded_set("key", "value");  // expected-error {{no member}}

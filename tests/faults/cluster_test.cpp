@@ -74,6 +74,25 @@ class OnCluster : public ::testing::Test {
 
 // Keys.
 
+TEST_F(OnCluster, GuardedWriteUnderSeveralLocksNeedsOneSlot) {
+  constexpr auto increment = "return redis.call('INCR', KEYS[1])";
+  const Client staging{fleet().uri("command_timeout=20s&namespace=staging")};
+  const auto tag = '{' + name + '}', data = staging.key(tag + "data");
+  redis_lock::MultiLock together{staging, {tag + 'a', tag + 'b'}};
+  together.lock();
+  EXPECT_EQ(together.guarded_once(data + ":result", 1min, increment, {data}).integer, 1);
+  together.at(tag + 'b').reset();
+  EXPECT_EQ(error_of([&] { return together.guarded_eval(increment, {data}); }), errc::lease_lost);
+
+  redis_lock::MultiLock scattered{staging, {name, name + "-other"}};
+  scattered.lock();
+  EXPECT_THAT(
+      message_of<std::invalid_argument>([&] { return scattered.guarded_eval(increment, {data}); }),
+      HasSubstr("the same hash tag"));
+  EXPECT_TRUE(scattered.owns_lock());
+  EXPECT_EQ(value_of(data), "1");
+}
+
 TEST_F(OnCluster, KeysThatBelongTogetherAreOnOneMaster) {
   auto names = names_everywhere();
   names.push_back("a{" + next_name() + '}');

@@ -128,6 +128,16 @@ TEST_F(Rights, OfLocksAreAllNeeded) {
   });
 }
 
+TEST_F(Rights, OfLocksSufficeForAGuardedWriteUnderSeveral) {
+  expect_least("~result", rights::locks, [](const Client& client, const Options& options) {
+    redis_lock::MultiLock both{client, {"x", "y"}, options};
+    const std::lock_guard guard{both};
+    EXPECT_EQ(both.guarded_eval("return 6").integer, 6);
+    EXPECT_EQ(both.guarded_once("result", 1h, "return 7").integer, 7);
+    EXPECT_EQ(both.guarded_once("result", 1h, "return 8").integer, 7);
+  });
+}
+
 /// A program that never unlocks, and lets its leases expire, needs no scripts.
 TEST_F(Rights, OfScriptsAreNotCheckedByAnAcquisition) {
   allow(redis, without("+eval", without("+evalsha", rights::locks)));

@@ -230,5 +230,73 @@ TEST_F(Guarded, ReportsTheLossItFindsOnce) {
   EXPECT_EQ(reported, 1);
 }
 
+class GuardedBySeveral : public Guarded {
+ protected:
+  static constexpr auto increment = "return redis.call('INCR', KEYS[1])";
+  const std::string result = data + ":result";
+  redis_lock::MultiLock all{client, {name + 'a', name + 'b', name + 'c'}, leased_for(60s)};
+};
+
+TEST_F(GuardedBySeveral, ScriptSeesItsKeysAndArgumentsOnly) {
+  constexpr auto join = "return table.concat(KEYS) .. table.concat(ARGV)";
+  EXPECT_EQ(error_of([&] { all.guarded_eval(join); }), errc::not_owned);
+  all.lock();
+  EXPECT_EQ(all.guarded_eval(join, {"k1", "k2"}, {"a1"}).text, "k1k2a1");
+  EXPECT_EQ(all.guarded_once(result, 1h, join, {"k1"}, {"a1", "a2"}).text, "k1a1a2");
+  EXPECT_THROW(all.guarded_once(result, 0ms, join), std::invalid_argument);
+  EXPECT_EQ(error_of([&] { all.guarded_eval("return {err = 'LEASELOST 9'}"); }), errc::lease_lost);
+}
+
+TEST_F(GuardedBySeveral, SharesItsResultsWithALock) {
+  all.lock();
+  lock.lock();
+  EXPECT_EQ(all.guarded_once(result, 1h, increment, {data}).integer, 1);
+  EXPECT_EQ(redis.string("GET", result), "reply:\x01");
+  EXPECT_EQ(all.guarded_once(result, 1h, increment, {data}).integer, 1);
+  EXPECT_EQ(lock.guarded_once(result, 1h, increment, {data}).integer, 1);
+}
+
+TEST_F(GuardedBySeveral, IsRefusedWhicheverLockIsLost) {
+  for (const auto& lost : all) {
+    const auto lost_key = "lock:" + lost.name();
+    all.lock();
+    redis.command("SET", lost_key, "another");
+    EXPECT_THAT(message_of([&] { all.guarded_eval(increment, {data}); }),
+                AllOf(HasSubstr(lost.name()), HasSubstr("another holder")));
+    for (const auto& each : all) EXPECT_EQ(each.owns_lock(), &each != &lost);
+    all.unlock();
+    redis.command("DEL", lost_key);
+    all.lock();
+    redis.command("DEL", lost_key);
+    EXPECT_EQ(error_of([&] { all.guarded_once(result, 1h, increment, {data}); }), errc::lease_lost);
+    all.unlock();
+  }
+  EXPECT_FALSE(redis.exists(data));
+  EXPECT_FALSE(redis.exists(result));
+}
+
+TEST_F(GuardedBySeveral, IsRefusedBetweenTheEndsOfTwoLeases) {
+  all.lock();
+  all.at(name + 'b').extend(expiring_lease);
+  redis.command("PERSIST", key + 'b');  // so that only the holder's own clock can tell
+  EXPECT_TRUE(eventually([&] { return !all.owns_lock(); }));
+  EXPECT_THAT(message_of([&] { all.guarded_eval(increment, {data}); }), HasSubstr(name + 'b'));
+  EXPECT_FALSE(redis.exists(data));
+}
+
+TEST_F(GuardedBySeveral, ChecksAThousandLocksInANamespace) {
+  auto endpoint = redis_lock::Endpoint::parse(test_uri());
+  endpoint.key_namespace = "app";
+  std::vector<std::string> names;
+  for (int i = 0; i < 1000; ++i) names.push_back(name + ':' + std::to_string(i));
+  redis_lock::MultiLock many{endpoint, names, leased_for(10min)};
+  many.lock();
+  EXPECT_EQ(many.guarded_once(result, 1h, increment, {data}).integer, 1);
+  ASSERT_EQ(redis.integer("DEL", "app:lock:" + names[567]), 1);
+  EXPECT_THAT(message_of([&] { many.guarded_eval(increment, {data}); }),
+              AllOf(HasSubstr(names[567]), HasSubstr("is gone")));
+  EXPECT_EQ(redis.string("GET", data), "1");
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -42,6 +42,27 @@ inline void validate_guarded_script(std::string_view script, const std::vector<s
   for (const auto& argument : arguments) require_size("an argument", argument, size_limit::value);
 }
 
+/// Implements guarded_eval() for one or several locks.
+template <class State>
+Reply guarded_eval(const std::vector<State*>& locks, std::string_view script,
+                   const StringList& keys, const StringList& arguments) {
+  validate_guarded_script(script, keys.strings(), arguments.strings());
+  return State::evaluate(locks, "guarded_eval", script, keys.strings(), arguments.strings());
+}
+
+/// Implements guarded_once() for one or several locks.
+template <class State>
+Reply guarded_once(const std::vector<State*>& locks, const std::string& result_key,
+                   milliseconds ttl, std::string_view script, const StringList& keys,
+                   const StringList& arguments) {
+  require(ttl > ttl.zero(), "ttl must be positive");
+  require_size("result_key", result_key, size_limit::name);
+  validate_guarded_script(script, keys.strings(), arguments.strings());
+  const auto expire = std::to_string(clamp_duration(ttl).count());
+  const KeptReply kept{result_key, expire};
+  return State::evaluate(locks, "guarded_once", script, keys.strings(), arguments.strings(), &kept);
+}
+
 }  // namespace detail
 
 template <class Backend>
@@ -69,8 +90,7 @@ std::uint64_t GuardingLock<Backend>::fencing_token() const {
 template <class Backend>
 Reply GuardingLock<Backend>::guarded_eval(std::string_view script, const detail::StringList& keys,
                                           const detail::StringList& arguments) {
-  detail::validate_guarded_script(script, keys.strings(), arguments.strings());
-  return this->state().evaluate("guarded_eval", script, keys.strings(), arguments.strings());
+  return detail::guarded_eval(std::vector{&this->state()}, script, keys, arguments);
 }
 
 template <class Backend>
@@ -78,12 +98,8 @@ Reply GuardingLock<Backend>::guarded_once(const std::string& result_key,
                                           std::chrono::milliseconds ttl, std::string_view script,
                                           const detail::StringList& keys,
                                           const detail::StringList& arguments) {
-  detail::require(ttl > ttl.zero(), "ttl must be positive");
-  detail::require_size("result_key", result_key, detail::size_limit::name);
-  detail::validate_guarded_script(script, keys.strings(), arguments.strings());
-  const auto expire = std::to_string(detail::clamp_duration(ttl).count());
-  const detail::KeptReply kept{result_key, expire};
-  return this->state().evaluate("guarded_once", script, keys.strings(), arguments.strings(), &kept);
+  return detail::guarded_once(std::vector{&this->state()}, result_key, ttl, script, keys,
+                              arguments);
 }
 
 template <class Backend>

@@ -3,6 +3,7 @@
 // Definitions of multi_lock.hpp.
 
 #include <algorithm>
+#include <chrono>
 #include <cstddef>
 #include <memory>
 #include <new>
@@ -16,6 +17,7 @@
 #include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/impl/lock.hpp>
 #include <redis_lock/detail/impl/lock_in_order.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
@@ -97,6 +99,27 @@ REDIS_LOCK_DEFINITION bool MultiLock::owns_lock() const noexcept {
 
 REDIS_LOCK_DEFINITION void MultiLock::throw_if_lost() const {
   for (const auto& each : *this) each.throw_if_lost();
+}
+
+REDIS_LOCK_DEFINITION std::vector<detail::LockState<detail::SingleServer>*> MultiLock::states() {
+  std::vector<detail::LockState<detail::SingleServer>*> all;
+  all.reserve(size_);
+  for (auto& each : *this) all.push_back(&each.state());
+  return all;
+}
+
+REDIS_LOCK_DEFINITION Reply MultiLock::guarded_eval(std::string_view script,
+                                                    const detail::StringList& keys,
+                                                    const detail::StringList& arguments) {
+  return detail::guarded_eval(states(), script, keys, arguments);
+}
+
+REDIS_LOCK_DEFINITION Reply MultiLock::guarded_once(const std::string& result_key,
+                                                    std::chrono::milliseconds ttl,
+                                                    std::string_view script,
+                                                    const detail::StringList& keys,
+                                                    const detail::StringList& arguments) {
+  return detail::guarded_once(states(), result_key, ttl, script, keys, arguments);
 }
 
 REDIS_LOCK_DEFINITION Lock& MultiLock::at(std::string_view name) { return locks_[index_of(name)]; }

@@ -3,6 +3,7 @@
 // The script calls that release, extend, reset and guard a lock.
 
 #include <algorithm>
+#include <cstddef>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -15,6 +16,7 @@
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
+#include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/event.hpp>
 #include <redis_lock/reply.hpp>
 
@@ -203,17 +205,19 @@ struct KeptReply {
 /// after a lost reply, too, but its reply is not kept.
 inline constexpr KeptReply idempotent_script{};
 
-/// Returns the command for a guarded script: `script` runs only if the key `lock` has the value
-/// `id`, and otherwise the reply is a LEASELOST error. If `kept` is not null, the script's reply is
-/// stored there, and a repeated command returns the stored reply without running the script.
+/// Returns the command for a guarded script: `script` runs only if each key in `locks` has the id
+/// at the same index of `ids`, and otherwise the reply is a LEASELOST error. If `kept` is not null,
+/// the script's reply is stored there, and a repeated command returns the stored reply without
+/// running the script.
 ///
-/// The lock's key and the id, and the key and lifetime of `kept`, are appended to KEYS and ARGV. A
+/// The locks and their ids, and the key and lifetime of `kept`, are appended to KEYS and ARGV. A
 /// prologue removes them before the script sees them. The command is an EVAL, because the digest is
 /// not known. The server still compiles each text only once.
 [[nodiscard]] inline Commands guarded_call(std::string_view script,
                                            const std::vector<std::string>& keys,
                                            const std::vector<std::string>& arguments,
-                                           std::string_view lock, std::string_view id,
+                                           const std::vector<std::string_view>& locks,
+                                           const std::vector<std::string_view>& ids,
                                            const KeptReply* kept = nullptr) {
   std::string text{script};
   // A #! line must stay first. The prologue adds no line break, so that the line numbers in the
@@ -223,26 +227,29 @@ inline constexpr KeptReply idempotent_script{};
   if (kept && kept->expire.empty()) kept = nullptr;  // idempotent_script
   if (kept) text.insert(begin, keep_reply_prologue).append(keep_reply_epilogue);
   text.insert(begin, guard_prologue);
-  const auto key_count = std::to_string(keys.size() + (kept ? 2 : 1));
+  const auto key_count = std::to_string(keys.size() + (kept ? 1 : 0) + locks.size());
+  const auto lock_count = std::to_string(locks.size());
   std::vector<std::string_view> words{"EVAL", text, key_count};
   words.insert(words.end(), keys.begin(), keys.end());
   if (kept) words.push_back(kept->key);
-  words.push_back(lock);
+  words.insert(words.end(), locks.begin(), locks.end());
   words.insert(words.end(), arguments.begin(), arguments.end());
   if (kept) words.push_back(kept->expire);
-  words.push_back(id);
+  words.insert(words.end(), ids.begin(), ids.end());
+  words.push_back(lock_count);
   return std::move(Commands{}.add(words.data(), words.size()).allow_large_replies());
 }
 
-/// Sends a command from guarded_call(), and returns the script's reply. If the id does not hold the
-/// lock, returns nothing, and stores the reason in `*lost` unless `lost` is null.
+/// Sends a command from guarded_call(), and returns the script's reply. If an id does not hold its
+/// lock, calls `on_lost` with the index that the server reports and a LossReason, and returns
+/// nothing.
 ///
 /// If the connection fails after the script may have run, throws a final Failure, so that the
 /// script is not sent again. If `is_kept` is true, resending is safe, and the original Failure is
 /// thrown instead.
-template <class Link>
+template <class Link, class OnLost>
 [[nodiscard]] std::optional<Reply> send_guarded(Link& link, const Commands& guarded,
-                                                LossReason* lost = nullptr, bool is_kept = false) {
+                                                const OnLost& on_lost, bool is_kept = false) {
   link.check_alive();
   Reply reply;
   try {
@@ -253,7 +260,8 @@ template <class Link>
   }
   if (reply.is_error("LEASELOST")) {
     const bool gone = contains_text(reply, "is gone");
-    if (lost) *lost = gone ? LossReason::gone : LossReason::taken;
+    const auto index = leading_number(reply.text.substr(reply.text.find(' ') + 1), std::size_t{0});
+    on_lost(index, gone ? LossReason::gone : LossReason::taken);
     return std::nullopt;
   }
   expect_no_error(reply);
