@@ -50,6 +50,8 @@ struct Recipe {
   bool is_restarted = true;
   /// Whether the recipe is safe even if a failover loses the latest writes to Redis.
   bool survives_failover = false;
+  /// The lock that a paused host keeps while its other leases end. If empty, all leases end.
+  std::string lock_with_longer_lease{};
 };
 
 class Recipes : public ::testing::Test {
@@ -170,7 +172,7 @@ class Recipes : public ::testing::Test {
       trouble_ = "overtaken" + place + ", by another host until its step " + std::to_string(other);
       Host first{{}, true}, second;
       (void)stops(first);
-      end_lease();
+      end_lease(recipe_.lock_with_longer_lease);
       if (other == 0) {
         run(second);
       } else if (stops_at_step(second, other) && is_long) {
@@ -282,11 +284,14 @@ class Recipes : public ::testing::Test {
     }
   }
   /// Does what the end of a lease does to a Lock. The lease of a SharedLock must end by itself: its readers look at the clock.
-  void end_lease() {
+  /// The lock with the name `spared` stays.
+  void end_lease(const std::string& spared = {}) {
     const auto resetter = client();
     const auto prefix = resetter.key("lock:");
-    for (const auto& key : redis_.command("KEYS", prefix + '*').elements)
-      redis_lock::Lock{resetter, key.text.substr(prefix.size())}.reset();
+    for (const auto& key : redis_.command("KEYS", prefix + '*').elements) {
+      const auto name = key.text.substr(prefix.size());
+      if (name != spared) redis_lock::Lock{resetter, name}.reset();
+    }
   }
   /// Waits until the program has ended, or waits for a lock.
   void go_on(Host& host) {
@@ -408,6 +413,16 @@ TEST_F(Recipes, TransfersToOneAccountAreBothBookedOnce) {
       "transfer", "", "SELECT balance FROM account ORDER BY id", "70;150;80;", {"1", "2"}};
   recipe.survives_failover = true;
   expect_no_damage_but_without({"target_version"}, recipe);
+}
+
+TEST_F(Recipes, TransferInRedisSurvivesAPauseThatEndsBetweenItsLeases) {
+  Recipe recipe{"redis_transfer",
+                "",
+                "SELECT balance FROM report ORDER BY account",
+                "70;150;80;",
+                {"1", "2"}};
+  recipe.lock_with_longer_lease = "{bank}:1";
+  expect_no_damage_but_without({"second_lock"}, recipe);
 }
 
 TEST_F(Recipes, InvoiceNumbersHaveNoGapsOrRepetitions) {
