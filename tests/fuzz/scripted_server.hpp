@@ -9,6 +9,7 @@
 #include <vector>
 
 #include <fcntl.h>
+#include <poll.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -74,4 +75,16 @@ extern "C" int connect(int socket, const sockaddr*, socklen_t) {
   if (server && server->connect(socket)) return 0;
   errno = ECONNREFUSED;
   return -1;
+}
+
+/// Replaces the C library's poll(), so that nobody waits for a server that stalls. Its socket counts
+/// as ready, and the read that follows times out immediately.
+extern "C" int poll(pollfd* sockets, nfds_t count, int timeout) {
+  const auto server = redis_lock_test::ScriptedServer::present;
+  if (server && server->stalls && count > 0) {
+    sockets->revents = sockets->events;
+    return 1;
+  }
+  const timespec time{timeout / 1000, timeout % 1000 * 1'000'000L};
+  return ::ppoll(sockets, count, timeout < 0 ? nullptr : &time, nullptr);
 }

@@ -19,7 +19,8 @@ class BorrowedContext : public OnRedis {
     ASSERT_NE(reply, nullptr);
     EXPECT_STREQ(static_cast<redisReply*>(reply.get())->str, name.c_str())
         << "no reply was left unread";
-    for (const auto timeout : system::timeouts_of(context->fd)) {
+    for (const int option : system::timeout_options) {
+      const auto timeout = system::timeout_of(context->fd, option);
       EXPECT_NEAR(static_cast<double>(system::to_milliseconds(timeout).count()), 7250, 10)
           << "the kernel counts in ticks";
     }
@@ -164,6 +165,15 @@ TEST_F(MisusedContext, WithRepliesUnderWayTakesNothing) {
   }
 }
 
+TEST_F(MisusedContext, WithAPendingErrorThatLooksLikeARefusalTakesNothing) {
+  connect();
+  send("EVAL return{err='BUSY'} 0");
+  Lock lock{context.get(), name};
+  EXPECT_EQ(error_of([&] { return lock.try_lock(); }), errc::protocol_error);
+  EXPECT_FALSE(redis.exists(key));
+  EXPECT_NE(context->err, 0);
+}
+
 TEST_F(BorrowedContext, LeavesNoReplyUnreadAfterAnError) {
   held_by_somebody();
   redis.command("SET", signal, "a string");
@@ -202,6 +212,68 @@ TEST_F(BorrowedContext, OfAFrozenServerTimesOut) {
   EXPECT_THAT(error_of([&] { return lock.try_lock(); }),
               ::testing::AnyOf(errc::timed_out, errc::connection_failed))
       << "a context that owes replies is not used again";
+}
+
+/// A context as redisConnect() returns it, to a server that the test may disturb.
+class BorrowedContextWithoutTimeout : public ::testing::Test {
+ protected:
+  BorrowedContextWithoutTimeout() { redisSetTimeout(context.get(), timeval{}); }
+
+  RedisServer server;
+  Redis redis{server.endpoint()};
+  const Context context = connect_to_lend(server.endpoint());
+  Lock lock{context.get(), "name"};
+};
+
+TEST_F(BorrowedContextWithoutTimeout, SurvivesAStall) {
+  const auto stall = [&] { redis.command("CLIENT", "PAUSE", "1300"); };
+  stall();
+  lock.lock();
+  stall();
+  lock.unlock();
+  EXPECT_FALSE(lock.locked());
+  stall();
+  EXPECT_TRUE(lock.try_lock_for(10s));
+}
+
+TEST_F(BorrowedContextWithoutTimeout, KeepsTheDeadlineOfATimedCall) {
+  server.pause();
+  const Stopwatch watch;
+  EXPECT_EQ(error_of([&] { return lock.try_lock_for(100ms); }), errc::timed_out);
+  EXPECT_LT(watch.elapsed(), redis_lock::Endpoint{}.retry_for);
+  server.resume();
+}
+
+TEST_F(BorrowedContextWithoutTimeout, RecoversFromAFailedUnlockAsTheManualSays) {
+  lock.lock();
+  redis.command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
+  std::error_code error;
+  lock.unlock(error);
+  EXPECT_EQ(error, errc::connection_failed);
+  ASSERT_NE(context->err, 0);
+  ASSERT_EQ(redisReconnect(context.get()), REDIS_OK);
+  EXPECT_TRUE(lock.reset(lock.id()));
+  EXPECT_TRUE(lock.try_lock());
+}
+
+TEST_F(BorrowedContextWithoutTimeout, ReportsNoauthImmediately) {
+  redis.command("CONFIG", "SET", "requirepass", "secret");
+  ASSERT_EQ(redisReconnect(context.get()), REDIS_OK);
+  const Stopwatch watch;
+  EXPECT_EQ(error_of([&] { lock.lock(); }), errc::authentication_failed);
+  EXPECT_LT(watch.elapsed(), redis_lock::Endpoint{}.retry_for);
+}
+
+TEST_F(BorrowedContextWithoutTimeout, ReportsBusyImmediately) {
+  redis.command("CONFIG", "SET", "lua-time-limit", "1");
+  const auto other = connect_hiredis(server.endpoint());
+  const auto script = in_background(
+      [&] { freeReplyObject(redisCommand(other.get(), "EVAL %s 0", "while true do end")); });
+  EXPECT_TRUE(eventually([&] { return redis.command("PING").is_error(); }));
+  const Stopwatch watch;
+  EXPECT_THAT(message_of<Error>([&] { return lock.try_lock(); }), ::testing::HasSubstr("BUSY"));
+  EXPECT_LT(watch.elapsed(), redis_lock::Endpoint{}.retry_for);
+  redis.command("SCRIPT", "KILL");
 }
 
 TEST(BorrowedContextWithoutEcho, IsRefusedAndUnchanged) {

@@ -11,7 +11,7 @@ namespace {
 
 /// The system calls of this thread on sockets.
 struct Counts {
-  int sends = 0, receives = 0, polls = 0;
+  int sends = 0, receives = 0, polls = 0, options_set = 0;
 };
 thread_local Counts counts;
 
@@ -48,6 +48,13 @@ extern "C" int poll(pollfd* sockets, nfds_t count, int timeout) {
   return real(sockets, count, timeout);
 }
 
+extern "C" int setsockopt(int socket, int level, int option, const void* value,
+                          socklen_t size) noexcept {
+  static auto* const real = ::real(&::setsockopt, "setsockopt");
+  ++counts.options_set;
+  return real(socket, level, option, value, size);
+}
+
 namespace redis_lock_test {
 namespace {
 
@@ -76,6 +83,16 @@ TEST_F(SystemCalls, ExchangeTakesOneSendAndOneReceive) {
   EXPECT_EQ(counts.sends, 2);
   EXPECT_EQ(counts.receives, 2);
   EXPECT_EQ(counts.polls, 2 * polls_for_each);
+}
+
+TEST_F(SystemCalls, BorrowedContextSetsNoSocketOption) {
+  const auto context = connect_hiredis(endpoint);
+  Lock borrowed{context.get(), name};
+  counts = {};
+  borrowed.lock();
+  borrowed.unlock();
+  EXPECT_EQ(counts.sends, 2);
+  EXPECT_EQ(counts.options_set, 0);
 }
 
 TEST_F(SystemCalls, DeferredReleaseTakesOneSend) {

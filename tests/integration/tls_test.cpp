@@ -413,6 +413,18 @@ TEST_F(TlsBorrowed, IsUnusableAfterALostReply) {
   ::ERR_clear_error();  // what hiredis left behind there
 }
 
+TEST_F(TlsBorrowed, WithoutATimeoutKeepsADeadlineAndIsLeftWithoutATimeout) {
+  redisSetTimeout(context.get(), timeval{});
+  Lock lock{context.get(), "x"};
+  redis.command("PING");  // the session tickets arrive meanwhile, so that poll() does not block
+  server.pause();
+  const Stopwatch watch;
+  EXPECT_EQ(error_of([&] { return lock.try_lock_for(100ms); }), errc::timed_out);
+  EXPECT_LT(watch.elapsed(), redis_lock::Endpoint{}.retry_for);
+  server.resume();
+  EXPECT_EQ(system::to_milliseconds(system::timeout_of(context->fd, SO_RCVTIMEO)), 0ms);
+}
+
 TEST_F(TlsBorrowed, OfALostServerRaisesNoSignal) {
   Child child{[&] {
     Lock lock{context.get(), "x"};

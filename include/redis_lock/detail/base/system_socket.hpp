@@ -485,16 +485,12 @@ using Timeout = timeval;
 using Timeouts = std::array<Timeout, 2>;
 inline constexpr std::array<int, 2> timeout_options{SO_RCVTIMEO, SO_SNDTIMEO};
 
-/// Returns the socket's receive timeout and its send timeout, in that order. A timeout that cannot
-/// be read is zero.
-[[nodiscard]] inline Timeouts timeouts_of(Socket socket) noexcept {
-  Timeouts timeouts{};
-  for (std::size_t i = 0; i < timeouts.size(); ++i) {
-    socklen_t size = sizeof(Timeout);
-    ::getsockopt(socket, SOL_SOCKET, timeout_options[i], reinterpret_cast<char*>(&timeouts[i]),
-                 &size);
-  }
-  return timeouts;
+/// Returns the socket's timeout SO_RCVTIMEO or SO_SNDTIMEO, or zero if it cannot be read.
+[[nodiscard]] inline Timeout timeout_of(Socket socket, int option) noexcept {
+  Timeout timeout{};
+  socklen_t size = sizeof timeout;
+  ::getsockopt(socket, SOL_SOCKET, option, reinterpret_cast<char*>(&timeout), &size);
+  return timeout;
 }
 
 /// Sets the socket's receive timeout and its send timeout, given in that order. Ignores errors.

@@ -3,7 +3,9 @@
 #include <hiredis/hiredis.h>
 
 #include <algorithm>
+#include <cstddef>
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -27,26 +29,40 @@ namespace redis_lock::detail {
 /// before. So an ECHO precedes the first commands, to check that the next replies are theirs. If
 /// the operation leaves a reply on its way, the owner would mistake it for the reply to the next
 /// command. The destructor then puts the context into hiredis's error state.
+///
+/// A reply may take as long as the owner's receive timeout. If there is none, it may take the
+/// default retry_for, because the operation cannot be retried on another connection. The deadline
+/// of a timed call shortens that time, but not below the default command_timeout.
 class BorrowedConnection final : public Connection {
  public:
   /// Throws Failure if `context` has failed before, or if its owner has commands in flight.
-  explicit BorrowedConnection(redisContext& context)
-      : BorrowedConnection(context, system::timeouts_of(require_idle(context).fd)) {}
+  explicit BorrowedConnection(redisContext& context, const Operation& operation = {})
+      : BorrowedConnection(context, operation,
+                           system::timeout_of(require_idle(context).fd, SO_RCVTIMEO)) {}
 
   ~BorrowedConnection() override {
     deliver_last_pushes(*context_);
     if (!usable()) poison(*context_);
-    system::set_timeouts(context_->fd, owners_timeouts_);
+    if (timeouts_to_restore_) system::set_timeouts(context_->fd, *timeouts_to_restore_);
   }
 
   /// Returns true if replies to the owner were in the way, or if the server has refused the ECHO.
   [[nodiscard]] bool needs_undo() const noexcept override { return needs_undo_; }
 
+  [[nodiscard]] milliseconds reply_timeout() const noexcept override { return least_timeout_; }
+
  private:
-  /// Replies get the owner's receive timeout, or the default command_timeout if there is none.
-  BorrowedConnection(redisContext& context, const system::Timeouts& timeouts)
-      : Connection(context, command_timeout_of(timeouts)), owners_timeouts_(timeouts) {
-    const auto timeout = system::to_timeout(command_timeout());
+  BorrowedConnection(redisContext& context, const Operation& operation,
+                     system::Timeout owners_timeout)
+      : Connection(context, timeout_or(owners_timeout, Endpoint{}.retry_for)),
+        least_timeout_(timeout_or(owners_timeout, Endpoint{}.command_timeout)) {
+    begin_operation(operation);
+    // Usually only poll() blocks, so the socket needs no timeouts. But OpenSSL blocks until it has
+    // a whole record, and on some systems send() blocks until the socket has room.
+    if (is_plain(context) && system::uses_blocking_sockets) return;
+    timeouts_to_restore_ = {owners_timeout, system::timeout_of(context.fd, SO_SNDTIMEO)};
+    const auto left = time_until(operation.deadline, Time::clock::now());
+    const auto timeout = system::to_timeout(std::clamp(left, least_timeout_, command_timeout()));
     system::set_timeouts(context.fd, {timeout, timeout});
   }
 
@@ -62,14 +78,14 @@ class BorrowedConnection final : public Connection {
     return context;
   }
 
-  [[nodiscard]] static milliseconds command_timeout_of(const system::Timeouts& timeouts) {
-    const auto own = system::to_milliseconds(timeouts.front());
-    return own > own.zero() ? own : Endpoint{}.command_timeout;
+  [[nodiscard]] static milliseconds timeout_or(system::Timeout timeout, milliseconds otherwise) {
+    const auto time = system::to_milliseconds(timeout);
+    return time > time.zero() ? time : otherwise;
   }
 
   [[nodiscard]] bool send_if_borrowed(const Commands& commands, Time deadline) override {
     if (std::exchange(has_sent_echo_, true)) {
-      send_through_hiredis(*context_, commands.bytes(), deadline);
+      send_owned(*context_, incoming_, commands.bytes(), deadline);
     } else {
       send_after_echo(commands, deadline);
     }
@@ -91,22 +107,45 @@ class BorrowedConnection final : public Connection {
   /// all remaining replies are read, so that the caller can undo what has run.
   void send_after_echo(const Commands& commands, Time deadline) {
     const auto marker = unique_echo_marker();
-    send_through_hiredis(*context_, Commands{}.add({"ECHO", marker}).bytes() + commands.bytes(),
-                         deadline);
-    const auto read = [&] { return detail::receive(*context_, incoming_, {deadline}); };
-    const auto first = read();
+    send_owned(*context_, incoming_, Commands{}.add({"ECHO", marker}).bytes() + commands.bytes(),
+               deadline);
+    const auto first = read_reply(deadline);
     if (first.kind == Reply::Kind::string && first.text == marker) return;
     needs_undo_ = true;
     if (first.kind == Reply::Kind::status && first.text == "QUEUED") {
       throw Failure{errc::protocol_error, "the borrowed context is inside MULTI"};
     }
-    const bool is_refused = first.is_error() && mentions_echo(first.text);  // NOPERM, or subscribed
-    for (auto reply = first; !is_refused && reply.text != marker;) reply = read();
-    for (auto count = commands.size(); count > 0; --count) (void)read();
-    mark_all_received();
-    if (is_refused) throw failure_of(first);  // all replies were read, so the owner can continue
-    mark_unusable();
-    throw Failure{errc::protocol_error, "the borrowed context has replies of its owner under way"};
+    throw drain_after(first, marker, commands.size(), deadline);
+  }
+
+  /// Reads the remaining replies after `first` has arrived instead of the `marker`, and returns the
+  /// failure to report. `count` is the number of commands that followed the ECHO.
+  ///
+  /// An error that names ECHO, such as NOPERM, is the reply to ours, so the owner can continue. An
+  /// error such as NOAUTH or BUSY can also be a late reply to the owner. Unless the marker follows,
+  /// we cannot tell, and one of our replies may still be on its way.
+  [[nodiscard]] Failure drain_after(const Reply& first, const std::string& marker,
+                                    std::size_t count, Time deadline) {
+    const bool names_echo = first.is_error() && mentions_echo(first.text);
+    const bool may_refuse_echo =
+        names_echo || (first.is_error() && classify_error(first.text) != ErrorClass::final);
+    bool has_marker = false;
+    try {
+      for (std::size_t i = 0; !has_marker && (!may_refuse_echo || i < count); ++i)
+        has_marker = read_reply(deadline).text == marker;
+      for (std::size_t i = 0; has_marker && i < count; ++i) (void)read_reply(deadline);
+      mark_all_received();
+    } catch (const Failure&) {  // a server disconnects after some errors, such as DENIED
+      if (!first.is_error()) throw;
+    }
+    if (has_marker || !names_echo) mark_unusable();
+    if (!has_marker) return failure_of(first);
+    return {errc::protocol_error, "the borrowed context has replies of its owner under way"};
+  }
+
+  /// Blocks until the next reply has arrived.
+  [[nodiscard]] Reply read_reply(Time deadline) {
+    return std::move(detail::receive(*context_, incoming_, {deadline, /*polls_before_read=*/true}));
   }
 
   /// Returns whether the error message `text` contains "echo". The comparison ignores the case of
@@ -117,7 +156,10 @@ class BorrowedConnection final : public Connection {
     return std::search(text.begin(), text.end(), echo.begin(), echo.end(), is_same) != text.end();
   }
 
-  const system::Timeouts owners_timeouts_;  // of the socket; the destructor restores them
+  /// How long a reply may take even if the operation's deadline is earlier.
+  const milliseconds least_timeout_;
+  /// The owner's timeouts of the socket, or nothing if they were left unchanged.
+  std::optional<system::Timeouts> timeouts_to_restore_;
   bool has_sent_echo_ = false;
   bool needs_undo_ = false;
 };
