@@ -51,6 +51,17 @@ Candidate library(const Endpoint& endpoint, bool deferred_unlock = false) {
           [=] { return make_any<redis_lock::Lock>(redis_lock::Client{endpoint}, name, options); }};
 }
 
+Candidate borrowed(const Endpoint& endpoint) {
+  struct Connected {
+    redis_lock_test::Context context;
+  };
+  struct BorrowingLock : Connected, redis_lock::Lock {
+    explicit BorrowingLock(const Endpoint& server)
+        : Connected{redis_lock_test::connect_hiredis(server)}, Lock{context.get(), "borrowed"} {}
+  };
+  return {"borrowed", [=] { return make_any<BorrowingLock>(endpoint); }};
+}
+
 Candidate polling(const Endpoint& endpoint, std::chrono::milliseconds interval) {
   const auto name = "polling " + std::to_string(interval.count()) + " ms";
   return {name, [=] { return make_any<RawPollingLock>(endpoint, name, interval); }};
@@ -100,6 +111,7 @@ void measure_alone(Transport transport) {
       polling(endpoint, 1ms),
       library(endpoint),
       library(endpoint, /*deferred_unlock=*/true),
+      borrowed(endpoint),
 #ifdef REDIS_LOCK_WITH_REDMUTEX
       red_mutex_without_sleep(endpoint),
 #endif
@@ -167,8 +179,9 @@ void measure_contention() {
   const RedisServer server{Transport::unix_socket};
   pin_to_separate_cores(server);
   const std::vector<Candidate> candidates{
-      library(server.endpoint()),      signalling(server.endpoint()),
-      polling(server.endpoint(), 1ms), polling(server.endpoint(), 10ms),
+      library(server.endpoint()),       borrowed(server.endpoint()),
+      signalling(server.endpoint()),    polling(server.endpoint(), 1ms),
+      polling(server.endpoint(), 10ms),
 #ifdef REDIS_LOCK_WITH_REDMUTEX
       red_mutex(server.endpoint()),
 #endif

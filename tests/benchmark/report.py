@@ -58,7 +58,8 @@ def uncontended_table(with_red_mutex: bool) -> Table:
     locks = [("Raw lock that polls, and wakes nobody", "polling 1 ms"),
              ("Raw lock that pushes a signal (the floor)", "floor"),
              ("redis_lock: `lock()` and `unlock()`", "redis_lock"),
-             ("redis_lock with `deferred_unlock`", "deferred_unlock")]
+             ("redis_lock with `deferred_unlock`", "deferred_unlock"),
+             ("redis_lock over your own hiredis connection", "borrowed")]
     if with_red_mutex:
         locks.append(("`RedMutex`: `try_lock()` and `unlock()`", "RedMutex try_lock"))
 
@@ -76,7 +77,8 @@ def contended_table(with_red_mutex: bool, pause_ms: int) -> Table:
     locks = [("Raw lock that polls every 1 ms", "polling 1 ms"),
              ("Raw lock that polls every 10 ms", "polling 10 ms"),
              ("Raw lock that pushes a signal", "floor"),
-             ("redis_lock", "redis_lock")]
+             ("redis_lock", "redis_lock"),
+             ("redis_lock over your own hiredis connection", "borrowed")]
     if with_red_mutex:
         locks.append(("`RedMutex`", "RedMutex"))
     figures = ("turns_per_second", "longest_wait_ms", "commands_per_turn")
