@@ -65,6 +65,40 @@ TEST_F(BorrowedContext, WorksForItsOwnerAfterAWait) {
   EXPECT_TRUE(release.get());
 }
 
+TEST_F(BorrowedContext, KeepsItsPositionOnceOvertakenEvenWithANewLockObject) {
+  redis.command("SET", key, "first", "PX", "60000");
+  auto overtaking = in_background([&] {
+    return are_waiting(1) && redis.string("SET", key, "somebody", "PX", "60000") == "OK";
+  });
+  EXPECT_FALSE(Lock(context.get(), name).try_lock_for(2s));
+  ASSERT_TRUE(overtaking.get());
+
+  Lock earlier{context.get(), name, leased_for(3s)};  // would otherwise queue again every second
+  auto turn = in_background([&] { return earlier.try_lock_for(10s); });
+  ASSERT_TRUE(are_waiting(1));
+  Lock later{test_uri(), name};
+  auto next_turn = in_background([&] { return later.try_lock_for(20s); });
+  ASSERT_TRUE(are_waiting(2));
+  std::this_thread::sleep_for(1500ms);
+  EXPECT_EQ(released_by("somebody"), 0);
+  EXPECT_TRUE(turn.get());
+  earlier.unlock();
+  EXPECT_TRUE(next_turn.get());
+}
+
+TEST_F(BorrowedContext, NoticesTheEndOfAMinHoldAlthoughOvertaken) {
+  redis.command("SET", key, "first", "PX", "60000");
+  Lock lock{context.get(), name, with(&Options::min_hold, 1ms, leased_for(3s))};
+  auto turn = in_background([&] { return lock.try_lock_for(20s); });
+  ASSERT_TRUE(are_waiting(1));
+  redis.command("SET", key, "second", "PX", "60000");
+  std::this_thread::sleep_for(1500ms);  // until the second BLPOP
+  redis.command("DEL", key);            // without a signal, as at the end of a min_hold
+  const Stopwatch watch;
+  EXPECT_TRUE(turn.get());
+  EXPECT_LT(watch.elapsed(), 10s);
+}
+
 #ifdef REDIS_REPLY_PUSH
 /// The owner caches values, and hears when a key changes: between the replies to others, and behind the last.
 TEST_F(BorrowedContext, HandsPushMessagesToItsOwner) {

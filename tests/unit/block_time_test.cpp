@@ -76,6 +76,85 @@ TEST_F(BlockTime, IsPassedToTheConnectionAsItsWait) {
   EXPECT_EQ(redis.exchanges[3].wait, 1300ms);
 }
 
+/// A waiter on a borrowed context. After one second, the lock passes to another client.
+class OvertakenWaiter : public OneWaiter {
+ protected:
+  OvertakenWaiter() {
+    redis.hold("first", 1h);
+    redis.in(1s, [this] { redis.hold(next_holder, next_lease); });
+  }
+
+  std::optional<Time> wait_for(milliseconds patience, milliseconds expire = 30s) {
+    redis.exchanges.clear();
+    auto waiter = acquisition(expire, FakeClock::time + patience);
+    waiter.block_longer_if_overtaken(contention);
+    const auto lease_end = waiter.run(redis);
+    contention = waiter.contention();
+    return lease_end;
+  }
+
+  std::string next_holder = "second";
+  milliseconds next_lease = 1h;
+  redis_lock::detail::Contention contention;
+};
+
+TEST_F(OvertakenWaiter, KeepsShortBlpopsIfTheHolderOnlyRenews) {
+  next_holder = "first";
+  EXPECT_FALSE(wait_for(9s));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "3.000", "3.000"));
+}
+
+TEST_F(OvertakenWaiter, BlocksLongerEachTimeButKeepsItsDeadline) {
+  redis.in(50s, [&] { redis.hold("third", 1h); });
+  EXPECT_FALSE(wait_for(130s));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "30.005", "30.005", "63.015", "3.975"));
+}
+
+TEST_F(OvertakenWaiter, GetsTheLockOfACrashedHolderWhenItsLeaseEnds) {
+  next_lease = 12s;
+  EXPECT_TRUE(wait_for(1min));
+  EXPECT_EQ(now(), 13'005);
+}
+
+TEST_F(OvertakenWaiter, GetsItsFullLeaseAfterALongerWait) {
+  redis.in(20s, [&] { redis.free(); });
+  EXPECT_EQ(ms(wait_for(1min, 2s)), 22'000);
+  EXPECT_EQ(redis.run({"PTTL", "lock:n"}).integer, 2000);
+  EXPECT_THAT(redis.exchanges.at(2).commands,
+              ::testing::Contains(Command{"SET", "lock:n", "mine", "NX", "PX", "4500"}))
+      << "a paused waiter would only get a claim";
+}
+
+TEST_F(OvertakenWaiter, KeepsAGrantAfterAFirstBlpopThatOutlastedItsLease) {
+  redis.in(800ms, [&] { redis.free(); });
+  EXPECT_EQ(ms(wait_for(1min, 500ms)), 1300);
+  EXPECT_EQ(redis.count(release_script), 0U);
+}
+
+TEST_F(OvertakenWaiter, DoesNotMistakeAClaimForTheHoldersLease) {
+  contention.was_overtaken = true;
+  redis.hold("first", 4500ms);
+  redis.in(1ms, [&] { redis.hold("first", 30s); });
+  EXPECT_FALSE(wait_for(10s));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("0.050", "9.950"));
+}
+
+TEST_F(OvertakenWaiter, IsRememberedUntilAWaitIsShort) {
+  redis.in(10s, [&] { redis.free(); });
+  EXPECT_TRUE(wait_for(1min));
+  EXPECT_TRUE(contention.was_overtaken);
+  redis.hold_for(100ms);
+  EXPECT_TRUE(wait_for(1min));
+  EXPECT_FALSE(contention.was_overtaken);
+}
+
+TEST_F(OvertakenWaiter, StillNoticesACancellationWithinASecond) {
+  redis.notices_cancellation_late = true;
+  redis.cancelled_at = start + 5500ms;
+  EXPECT_FALSE(wait_for(1min));
+  EXPECT_EQ(now(), 6000);
+}
+
 /// A server before Redis 6.0 blocks for whole seconds only.
 class WholeSeconds : public OneWaiter {
  protected:

@@ -73,7 +73,7 @@ enum class BlpopResult { signalled, timed_out, unblocked, migrating, refused_fra
 /// One attempt to acquire a lock on one server, optionally after a wait for its release. Builds the
 /// following commands for one write, and parses their replies:
 ///
-///   [releases]  [probe]  [BLPOP signal]  SET NX PX  PTTL lock  [scripting check]
+///   [releases]  [probe]  [GET]  [BLPOP signal]  SET NX PX  PTTL lock  [GET]  [scripting check]
 ///
 /// When the BLPOP ends, the server runs the remaining commands before it reads the next commands of
 /// other clients. A script replaces SET if the lock uses fencing, or if the caller also waits for a
@@ -121,6 +121,8 @@ struct AcquireAttempt {
   std::size_t release_reply_index = 0, acquire_reply_index = 0;
   /// True if this writer has closed the writer gate, and waits for the readers to release.
   bool holds_writer_gate = false;
+  /// If true, an attempt with a BLPOP reads the holder's id before and after it. Only for a Lock.
+  bool compares_holders = false;
 
   /// The outcome of the SET or script. The scripts of a SharedLock and a Semaphore return the first
   /// three as numbers.
@@ -162,6 +164,7 @@ struct AcquireAttempt {
       const auto& signal = holds_writer_gate ? keys.readers_gone_signal : keys.signal;
       if (clears_stale_signals)
         add_call(commands, probe_call(keys, ProbeMode::inspect, signal_expire));
+      if (compares_holders) commands.add({"GET", keys.lock});
       commands.add({"BLPOP", signal, format_blpop_timeout(block_time, blpop_needs_whole_seconds)});
     }
     acquire_reply_index = commands.size();
@@ -174,6 +177,7 @@ struct AcquireAttempt {
       commands.add({"SET", keys.lock, id, "NX", "PX", expire});
     }
     if (is_for_plain_lock()) commands.add({"PTTL", keys.lock});
+    if (compares_holders && is_blocking()) commands.add({"GET", keys.lock});
     // Check that the server runs scripts: call the release script without an id, which can match no
     // holder. A server with EVAL disabled replies NOSCRIPT here. The script is then resent as text,
     // and that produces the real error.
@@ -237,6 +241,12 @@ struct AcquireAttempt {
   [[nodiscard]] milliseconds remaining_lease_in(const Replies& replies) const {
     return ttl_of(is_for_plain_lock() ? replies[acquire_reply_index + 1]
                                       : replies[acquire_reply_index].elements[1]);
+  }
+
+  /// Returns whether the replies show that the lock has changed hands during the BLPOP.
+  [[nodiscard]] bool shows_new_holder(const Replies& replies) const {
+    return compares_holders && is_blocking() &&
+           replies[acquire_reply_index - 2].text != replies[acquire_reply_index + 2].text;
   }
 };
 

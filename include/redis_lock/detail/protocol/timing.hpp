@@ -9,7 +9,7 @@
 namespace redis_lock::detail::timing {
 
 /// The longest time between two probes of a lock that has waiters. Also the longest BLPOP of a
-/// wait that is not monitored.
+/// wait that is not monitored, unless the waiter was overtaken.
 inline constexpr milliseconds probe_interval{3000};
 /// The lease that a waiter asks for, because it may be paused or gone when its turn comes. A live
 /// waiter extends the claim to its full lease before it returns. A claim outlasts the probe
