@@ -45,6 +45,10 @@ redis_lock_example(child_process)
 redis_lock_example(extend)
 redis_lock_example(errors)
 redis_lock_example(borrowed)
+add_test(NAME example.borrowed_with_database COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run_with_redis.sh
+  ${CMAKE_CURRENT_SOURCE_DIR}/../tests/integration/borrowed_example_test.sh)
+set_tests_properties(example.borrowed_with_database PROPERTIES LABELS example TIMEOUT 60
+  ENVIRONMENT EXAMPLE=$<TARGET_FILE:redis_lock_example_borrowed>)
 redis_lock_example(quorum)
 set_property(TEST example.quorum APPEND PROPERTY ENVIRONMENT REDIS_SERVERS=3)
 
