@@ -21,3 +21,8 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # clang 14 emits invalid assembly fo
   target_compile_options(redis_lock_trial PRIVATE -fno-sanitize=function)
 endif()
 target_compile_definitions(redis_lock_trial PRIVATE $<$<BOOL:${is_sanitized}>:REDIS_LOCK_SANITIZED>)
+
+if(optional STREQUAL "")
+  add_test(NAME pairwise.verdict COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run_test.py)
+  set_tests_properties(pairwise.verdict PROPERTIES LABELS pairwise TIMEOUT 60)
+endif()

@@ -18,8 +18,8 @@ sys.dont_write_bytecode = True
 import tables  # noqa: E402
 from tables import FACTORS, USUAL  # noqa: E402
 
-# The kinds of fault that a busy machine cannot cause. They need not occur twice in a row. A fault
-# of any kind must still recur when few trials are running: see explain().
+# The kinds of fault that a busy machine cannot cause. One occurrence fails the run, because a rare
+# race is exactly what does not recur.
 CERTAIN = 'crash', 'two holders', 'called twice', 'sanitizer', 'call after lock', 'call without client', 'calls overlap'
 
 
@@ -28,6 +28,7 @@ class Search:
         self.options = options
         self.begin = time.time()
         self.left_out = 0  # the number of trials that were skipped for lack of time
+        self.has_certain_fault = False  # in any run of a trial, including repetitions
         self.places = threading.BoundedSemaphore(options.at_once)
 
     def is_over(self, part=1.0):
@@ -44,6 +45,9 @@ class Search:
         found = {line.split(':')[0]: line for line in re.findall(r'^FAULT (.*)$', done.stdout, re.M)}
         if build != self.options.program:  # sanitizers are slow, so ignore faults of timing
             found = {kind: text for kind, text in found.items() if kind in CERTAIN}
+        for kind in set(found) & set(CERTAIN):
+            self.has_certain_fault = True
+            print(f'  certain:  {found[kind][:200]}\n      {" ".join(command(trial, seed, build))}', flush=True)
         return found
 
     def failures_of(self, job):
@@ -73,12 +77,12 @@ class Search:
 
     def explain(self, failures):
         """Reduces the failures of one kind until all are explained, and returns whether any is
-        real. A failure is real only if it recurs. That is checked even after the time limit, so
-        that a machine that is too slow for the run causes no false alarm."""
+        real. Unless its kind is CERTAIN, a failure is real only if it recurs. That is checked even
+        after the time limit, so that a machine that is too slow for the run causes no false alarm."""
         is_any = False
         while failures and not (is_any and self.is_over()):
             plainest = kind, text, job = min(failures, key=lambda failure: len(odd_values(failure[2][0])))
-            if not any(kind in self.run(*job) for _ in range(3 if kind in CERTAIN else 1)):
+            if kind not in CERTAIN and kind not in self.run(*job):
                 failures.remove(plainest)
                 print(f'     once:  {text[:200]}\n      {" ".join(command(*job))}', flush=True)
                 continue
@@ -93,7 +97,7 @@ class Search:
 
     def search(self, seed):
         """Runs all trials that the plan has for this seed. Returns whether none showed a real
-        fault."""
+        fault. A short search promises to cover its pairs, so it also fails if time ran out."""
         options, dice = self.options, random.Random(seed)
         builds = [options.program] * 8 + (options.sanitized + [options.program] * 2)[:2]
         jobs = [(trial, seed * 10000 + i, options.program if trial['many'] == '1500' else dice.choice(builds))
@@ -106,7 +110,9 @@ class Search:
             found = [failure for run in runs for failure in run.result()]
             print(f'seed {seed}: {len(jobs)} trials, {self.left_out} of them left out, {time.time() - self.begin:.0f} s; {len(found)} faults', flush=True)
             kinds = {kind for kind, _, _ in found}
-            return not any(list(pool.map(lambda kind: self.explain([failure for failure in found if failure[0] == kind]), sorted(kinds))))
+            has_real_fault = any(list(pool.map(lambda kind: self.explain([failure for failure in found if failure[0] == kind]), sorted(kinds))))
+        is_incomplete = options.kind == 'short' and self.left_out > 0
+        return not (has_real_fault or self.has_certain_fault or is_incomplete)
 
 
 def command(trial, seed, build):
@@ -135,8 +141,7 @@ def main():
     parser.add_argument('--sanitized', nargs='*', default=[], help='two builds with sanitizers, each of which runs a tenth of the trials')
     options = parser.parse_args()
     if subprocess.run(['unshare', '--net', 'true'], check=False).returncode != 0 or not os.access('/dev/net/tun', os.W_OK):
-        print('Left out: the trials need networks of their own, with distances, which only root can have here')
-        sys.exit(77)
+        sys.exit('The trials need network namespaces and /dev/net/tun: run them as root')
     search = Search(options)
     is_clean = search.search(options.seed)
     while options.kind == 'long' and not search.is_over(0.7):
