@@ -36,13 +36,19 @@ TEST_F(LockTaking, FreesNoLockOfAnother) {
 }
 
 TEST_F(LockTaking, CountsTheLeaseFromBeforeItsCommand) {
-  Lock lock{client, name, leased_for(60s)};
+  const RedisServer server;
+  Redis observer{server.endpoint()};
+  auto endpoint = server.endpoint();
+  endpoint.command_timeout = patience;
+  Lock lock{Client{endpoint}, name, leased_for(60s)};
+  ASSERT_FALSE(lock.locked());  // connects
   const auto expect_lease = [&](milliseconds lease, const auto& command) {
     const auto before = steady_clock::now();
+    observer.say("CLIENT PAUSE 1010");  // so the reply comes more than a second after `before`
     command();
     EXPECT_GE(lock.expires_at(), before + certain(lease));
-    EXPECT_LE(lock.expires_at(), steady_clock::now() + lease);
-    const milliseconds left{redis.integer("PTTL", key)};
+    EXPECT_LT(lock.expires_at(), before + 1s + certain(lease));
+    const milliseconds left{observer.integer("PTTL", key)};
     EXPECT_LE(left, lease);
     EXPECT_GT(left, lease - soon);
   };
