@@ -136,7 +136,7 @@ TEST_F(OnceCommand, RetriesTheMarkerAfterAFailedSnapshot) {
   std::filesystem::create_directories(data + "/dump.rdb/in the way");
   redis.command("CONFIG", "SET", "save", "3600 1");
   redis.command("BGSAVE");
-  ASSERT_TRUE(eventually([&] { return redis.command("DEL", marker).is_error(); }));
+  ASSERT_TRUE(eventually([&] { return redis.try_command("DEL", marker).is_error(); }));
   EXPECT_TRUE(finishes_job_and_retries_marker(proxy));
   redis.command("CONFIG", "SET", "stop-writes-on-bgsave-error", "no");
   EXPECT_EQ(command.exit_code(), 0);

@@ -475,7 +475,7 @@ TEST_F(QuorumNodeStatus, QuotesOneThatRefusesWhatItIsAsked) {
            {"CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "OOM"},
            {"LPUSH lock:name 1", "DEL lock:name", "asking for the holder: WRONGTYPE"}}) {
     const auto succeeds = [&](const std::string& command) {  // when the latest lock is released
-      return eventually([&] { return !nodes.redis(1).say(command).is_error(); });
+      return eventually([&] { return !nodes.redis(1).try_say(command).is_error(); });
     };
     expect_failing([&] { EXPECT_TRUE(succeeds(refusal.harm)); },
                    [&] { EXPECT_TRUE(succeeds(refusal.mend)); }, errc::server_error, refusal.words);

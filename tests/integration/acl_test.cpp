@@ -20,7 +20,7 @@ class Rights : public ::testing::Test {
   static void allow(Redis& redis, const std::string& rights) {
     auto words = words_of(rights);
     words.insert(words.begin(), {"ACL", "SETUSER", "somebody"});
-    const auto reply = redis.send(words);
+    const auto reply = redis.try_send(words);
     EXPECT_FALSE(reply.is_error()) << reply.text;
   }
   /// The endpoint for that user.
@@ -269,7 +269,7 @@ TEST_F(Rights, OfOperatorsFreeSingleHolders) {
 
 /// On Redis 6.2, a new user has all channels, and the server then rejects any further channel.
 TEST_F(Rights, ToTheChannelsOfSentinelsAreAcceptedForAUserWithAllChannels) {
-  if (redis.say("ACL SETUSER other allchannels").is_error())
+  if (redis.try_say("ACL SETUSER other allchannels").is_error())
     GTEST_SKIP() << "Redis 6.0 has no rights for channels";
   allow(redis, "allchannels " + rights::sentinel_channels);
 }

@@ -303,7 +303,7 @@ TEST_F(BorrowedContextWithoutTimeout, ReportsBusyImmediately) {
   const auto other = connect_hiredis(server.endpoint());
   const auto script = in_background(
       [&] { freeReplyObject(redisCommand(other.get(), "EVAL %s 0", "while true do end")); });
-  EXPECT_TRUE(eventually([&] { return redis.command("PING").is_error(); }));
+  EXPECT_TRUE(eventually([&] { return redis.try_command("PING").is_error(); }));
   const Stopwatch watch;
   EXPECT_THAT(message_of<Error>([&] { return lock.try_lock(); }), ::testing::HasSubstr("BUSY"));
   EXPECT_LT(watch.elapsed(), redis_lock::Endpoint{}.retry_for);

@@ -176,8 +176,8 @@ TEST_F(CallOnce, RetriesItsMarkerWhileAnotherScriptIsSlow) {
     observer.command("DEL", marker);
     std::future<void> script, killer;
     const auto job = [&] {
-      script = in_background([&] { slow.command("EVAL", "while 1 do end", 0); });
-      EXPECT_TRUE(eventually([&] { return observer.command("GET", marker).is_error(); }));
+      script = in_background([&] { (void)slow.try_command("EVAL", "while 1 do end", 0); });
+      EXPECT_TRUE(eventually([&] { return observer.try_command("GET", marker).is_error(); }));
       killer = in_background([&] {
         std::this_thread::sleep_for(300ms);
         observer.command("SCRIPT", "KILL");

@@ -115,7 +115,7 @@ class ClusterFleet final : public Members {
     follow(replica, master);
     // Until then, the master ignores a request of the replica to hand over.
     require_soon("the new replica", [&] {
-      const auto known = member(master).redis().command("CLUSTER", "REPLICAS", id_of(master));
+      const auto known = member(master).redis().try_command("CLUSTER", "REPLICAS", id_of(master));
       return known.elements.empty() ? "its master does not know of it" : "";
     });
   }
@@ -232,7 +232,7 @@ class ClusterFleet final : public Members {
   void follow(Index replica, Index master) {
     const auto id = id_of(master);
     require_soon("a replica", [&] {
-      const auto reply = member(replica).redis().command("CLUSTER", "REPLICATE", id);
+      const auto reply = member(replica).redis().try_command("CLUSTER", "REPLICATE", id);
       return reply.is_error() ? reply.text : "";
     });
   }

@@ -91,20 +91,31 @@ class Redis {
   explicit Redis(const std::string& uri) : Redis(redis_lock::Endpoint::parse(uri)) {}
   explicit Redis(redis_lock::Endpoint endpoint) : endpoint_(with_all_rights(std::move(endpoint))) {}
 
-  /// Sends one command, arguments with their lengths; an error reply is a Reply. Throws
-  /// std::runtime_error when the connection fails.
+  /// Sends one command, arguments with their lengths. Throws std::runtime_error if the connection
+  /// fails or the reply is an error, so that no test runs without a fault that it meant to set up.
   template <class... Arguments>
   Reply command(const Arguments&... arguments) {
     return send({text(arguments)...});
   }
 
-  /// Sends the words of a line, such as "CONFIG SET maxmemory 1", as one command.
-  Reply say(const std::string& line) {
-    std::istringstream words{line};
-    return send({std::istream_iterator<std::string>{words}, {}});
+  /// Sends one command like command(), but returns an error reply instead of throwing.
+  template <class... Arguments>
+  [[nodiscard]] Reply try_command(const Arguments&... arguments) {
+    return try_send({text(arguments)...});
   }
 
+  /// Sends the words of a line, such as "CONFIG SET maxmemory 1", as one command.
+  Reply say(const std::string& line) { return send(split(line)); }
+  [[nodiscard]] Reply try_say(const std::string& line) { return try_send(split(line)); }
+
   Reply send(const std::vector<std::string>& arguments) {
+    auto reply = try_send(arguments);
+    if (reply.is_error())
+      throw std::runtime_error("redis: " + arguments.front() + ": " + reply.text);
+    return reply;
+  }
+
+  [[nodiscard]] Reply try_send(const std::vector<std::string>& arguments) {
     std::vector<const char*> values;
     std::vector<std::size_t> lengths;
     for (const auto& argument : arguments) {
@@ -183,8 +194,7 @@ class Redis {
   void add_slots(int first = 0, int end = 16384) {
     std::vector<std::string> words{"CLUSTER", "ADDSLOTS"};
     for (int slot = first; slot < end; ++slot) words.push_back(std::to_string(slot));
-    const auto reply = send(words);
-    if (reply.is_error()) throw std::runtime_error("redis: " + reply.text);
+    send(words);
   }
 
   /// A text out of INFO, such as master_link_status; empty if it is not there.
@@ -199,6 +209,11 @@ class Redis {
   }
 
  private:
+  static std::vector<std::string> split(const std::string& line) {
+    std::istringstream words{line};
+    return {std::istream_iterator<std::string>{words}, {}};
+  }
+
   static std::string text(std::string_view value) { return std::string(value); }
   static std::string text(long long value) { return std::to_string(value); }
   static std::string text(int value) { return std::to_string(value); }

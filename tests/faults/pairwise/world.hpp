@@ -177,7 +177,7 @@ class World {
       if (i > first) redis.command("CLUSTER", "MEET", nodes_[first].address, 6379);
     }
     wait_for("a replica", [&] {
-      return nodes_[3].redis.command("CLUSTER", "REPLICATE", id_of(1)).text == "OK";
+      return nodes_[3].redis.try_command("CLUSTER", "REPLICATE", id_of(1)).text == "OK";
     });
     wait_for("a cluster", [&] {
       const auto is_ready = [known = std::to_string(4 - first)](Node& node) {
@@ -278,7 +278,7 @@ class World {
         each->redis.command("CLUSTER", "SETSLOT", slot, "NODE", heir);
     }
     for (std::size_t i = 1; i < 4; ++i) nodes_[i].redis.command("CLUSTER", "FORGET", taken);
-    nodes_[0].redis.say("FLUSHALL");
+    (void)nodes_[0].redis.try_say("FLUSHALL");  // without slots, it may have become a replica
     nodes_[0].redis.say("CLUSTER RESET");
     nodes_[2].kill();
     nodes_[2].restart();
