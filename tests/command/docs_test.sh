@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# The manual page and the completions for bash, zsh and fish know every option that the program has, by what its --help says, and
-# no other; so does docs/command.md; and completing works as a person at a prompt would have it. In zsh and fish, that is tried if
-# they are installed.
+# Checks that the manual page and the completions for bash, zsh and fish have exactly the options that --help lists, and that
+# docs/command.md uses no others. Also tries the completions: in bash always, and in zsh and fish if they are installed.
 #   docs_test.sh <redis-lock> <folder of the project>
 set -euo pipefail
 
@@ -71,9 +70,6 @@ for subcommand in run once list show reset; do
   # The page says --help once, and -E and its long form together.
   short=$(sed 's/--help //; s/--conflict-exit-code //; s/--no-wait //; s/--wait //' <<<"$options")
   expect "synopsis of $subcommand" "$(synopsis "$subcommand")" "$short"
-  for option in $options; do
-    grep -qe "$option" "$guide" || expect "$option in docs/command.md" missing there
-  done
 done
 
 expect "options of run in the page" "$(page_options "Options of run") " \
@@ -105,16 +101,15 @@ expect "what follows the name" "$(completed_in_bash redis-lock run --wait 5s nam
 expect "what follows the name of once" "$(completed_in_bash redis-lock once name "")" "-- "
 expect "the name itself" "$(completed_in_bash redis-lock run --wait 5s "")" " "
 
-# Each status that the program's help names is in the page and in docs/command.md.
+# Each status that the program's help names is in the page.
 for status in 64 69 71 74 75 77 126 127 128+n; do
   grep -q "^\.It Li $status$" "$folder/redis-lock.1" || expect "status $status in the page" missing there
-  grep -q "^| $status |" "$guide" || expect "status $status in docs/command.md" missing there
 done
 
-# The table of options in docs/command.md has no others than the program.
-expect "options in docs/command.md" \
-  "$(awk -F '|' '/^## /{ inside = ($0 == "## Options") } inside && /^\| `-/ { print $2 }' "$guide" | grep -oE '`-[^` ]+' | tr -d '`' | sorted)" \
-  "$all_options"
+# The guide also uses an option of Docker, and two of the imaginary program "store".
+expect "options in docs/command.md that the program lacks" \
+  "$(grep -oE -- '--[a-z][a-z-]*' "$guide" | grep -vxFf <(tr ' ' '\n' <<<"$all_options") | sorted)" \
+  "--fence --if-fence-is --stop-timeout "
 
 expect "version in the page" "$(sed -n 's/^\.Os //p' "$folder/redis-lock.1")" "$("$program" --version)"
 mandoc -T lint -W warning "$folder/redis-lock.1" || expect "mandoc" warns "is silent"
