@@ -68,7 +68,8 @@ TEST_F(ServerOfCommand, SkipsLinesThatOnlyMentionTheVariable) {
         "echo export REDIS_URL=x", "printf 'a; REDIS_URL=%s' x",
         "if [ \"$A\" = 1 ]; then echo REDIS_URL=x; fi", "A=1 env B=2 REDIS_URL=x true",
         "grep -q \"REDIS_URL=\" file", "NOTE=do not change REDIS_URL=x",
-        "export A=1 B='-e REDIS_URL=x'", "ARGS=(REDIS_URL=x)", "true # a; REDIS_URL=x",
+        "export A=1 B='-e REDIS_URL=x'", "ARGS=(REDIS_URL=x)", "A= \"REDIS_URL=x\"",
+        "$ECHO \"REDIS_URL=x\"", "true # a; REDIS_URL=x",
         "A=\"a; REDIS_URL=x\nb\"; echo REDIS_URL=x"}) {
     std::ofstream{file("env")} << line << "\nREDIS_URL=" << server.uri() << '\n' << line;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}, "gopher://x"), 0) << line << err();
@@ -80,7 +81,8 @@ TEST_F(ServerOfCommand, RefusesAssignmentsThatOnlyAShellUnderstands) {
        {"REDIS_URL+=x", "echo \"REDIS_URL=\"; REDIS_URL=x", "true&&REDIS_URL=x",
         "echo ' #'; REDIS_URL=x", "if true; then REDIS_URL=x; fi",
         "case a in a) REDIS_URL=x;; esac", "f() { REDIS_URL=x; }; f", "declare -x REDIS_URL=x",
-        "export A \"REDIS_URL=x\"", "eval 'A=1; REDIS_URL=x'", "export $(echo REDIS_URL=x)",
+        "> log 2>&1 REDIS_URL=x", "\\export REDIS_URL=x", "export A \"REDIS_URL=x\"",
+        "eval 'A=1; REDIS_URL=x'", "export $(echo REDIS_URL=x)",
         "A=$(echo a b) B=a\\ b REDIS_URL=x", "A=${B:-one two} REDIS_URL=x",
         "A='a\nb' REDIS_URL=x"}) {
     std::ofstream{file("env")} << "REDIS_URL=" << server.uri() << '\n' << line;

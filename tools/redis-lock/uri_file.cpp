@@ -90,7 +90,7 @@ std::size_t closing_quote(std::string_view text, char quote) {
 constexpr std::string_view shell_operators = ";&|()";
 
 /// Returns the operator or the word with which a non-empty, unindented line of a shell script
-/// begins. Quoted text and `$(...)` belong to the word.
+/// begins. Quoted text, `$(...)` and the target of a redirection belong to the word.
 std::string_view first_shell_word(std::string_view line) {
   if (shell_operators.find(line.front()) != line.npos) return line.substr(0, 1);
   int open_parentheses = 0;
@@ -100,6 +100,8 @@ std::string_view first_shell_word(std::string_view line) {
       ++i;
     } else if (c == '"' || c == '\'' || c == '`') {
       if (const auto end = closing_quote(line.substr(i + 1), c); end != line.npos) i += end + 1;
+    } else if (c == '<' || c == '>') {
+      i = std::min(line.find_first_not_of(" \t&", i + 1), line.size()) - 1;
     } else if (c == '(') {
       ++open_parentheses;
     } else if (open_parentheses > 0) {
@@ -128,13 +130,15 @@ bool may_assign_uri(std::string_view line) {
   for (line = unindented(line); !line.empty() && line.front() != '#'; line = unindented(line)) {
     const auto word = first_shell_word(line);
     line.remove_prefix(word.size());
-    const bool can_assign = command.empty() || is_among(command, {"export", "readonly", "declare",
-                                                                  "typeset", "local", "eval"});
+    const bool can_assign =
+        command.empty()
+            ? word.starts_with("REDIS_URL")
+            : is_among(command, {"export", "readonly", "declare", "typeset", "local", "eval"});
     if (can_assign && is_uri_assignment(word)) return true;
     if (command == "eval" && may_assign_uri(without_blanks_and_quotes(word))) return true;
     // Assignments, redirections and keywords precede the name of a command. A word with quotes or
     // braces may be the rest of an assignment, as in `A=${B:-one two}`.
-    const bool may_precede_command = word.find_first_of("=<>'\"}") != word.npos ||
+    const bool may_precede_command = word.find_first_of("=<>'\"\\}") != word.npos ||
                                      is_among(word, {"if", "then", "elif", "else", "while", "until",
                                                      "do", "!", "time", "command", "builtin"});
     if (shell_operators.find(word.front()) != word.npos || word.ends_with('{')) {
