@@ -182,6 +182,26 @@ TEST_F(CommandUsage, MasksEachOfManySimilarAndLongPasswords) {
   EXPECT_THAT(split(err()), ::testing::Contains("redis://***@h").Times(502));
 }
 
+TEST_F(CommandUsage, ShowsCyrillicNamesButNoCyrillicPasswords) {
+  const std::string letters = "\xd0\xba\xd0\xbb\xd1\x8e\xd1\x87";
+  const auto unreachable = "unix://" + file("none") + "?retry_for=0";
+  std::string password = "\xff";  // long enough for the library to shorten the name
+  for (int i = 0; i < 10; ++i) password += letters;
+  ::setenv("LC_ALL", "C.UTF-8", 1);
+  for (const auto& [before, after] :
+       std::vector<std::pair<std::string, std::string>>{{"run ", " -- true"},
+                                                        {"once ", " -- true"},
+                                                        {"show ", ""},
+                                                        {"reset ", " --yes"},
+                                                        {"list ", ""}}) {
+    EXPECT_GE(status_of(split(before + letters + after), unreachable), 64);
+    EXPECT_THAT(err(), HasSubstr(letters)) << before;
+    EXPECT_GE(status_of(split(before + "redis://:" + password + "@h" + after), unreachable), 64);
+    EXPECT_THAT(err(), AllOf(HasSubstr("redis://***"), Not(HasSubstr(letters)))) << before;
+  }
+  ::unsetenv("LC_ALL");
+}
+
 TEST_F(CommandUsage, NeedsThreadsAndExplainsHowToGetThem) {
   ::setenv("LD_PRELOAD", REDIS_LOCK_REFUSED_THREAD, 1);
   const auto status = status_of(run({}, "true"));

@@ -21,7 +21,7 @@
 #include <utility>
 #include <vector>
 
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
 
 namespace redis_lock_command {
 namespace {
@@ -74,18 +74,11 @@ struct Secret {
 /// The secrets of the command line, sorted by text. They are added before any other thread starts.
 std::vector<Secret> secrets;
 
-/// Returns `text` as the library's errors spell it in the name of a lock.
-std::string as_in_library_errors(std::string_view text) {
-  const auto prefix = redis_lock::detail::error_prefix("", text);
-  const auto begin = prefix.find('"') + 1;
-  return prefix.substr(begin, prefix.rfind('"') - begin);
-}
-
 /// Records a secret as it was given, and as messages may escape it.
 void add_secret(const std::string& lead, std::string_view text) {
   if (text.empty()) return;
-  for (const auto& spelling :
-       {std::string{text}, printable(text), printable(as_in_library_errors(text))})
+  const auto in_library_errors = redis_lock::detail::visible_text(text);
+  for (const auto& spelling : {std::string{text}, printable(text), printable(in_library_errors)})
     secrets.push_back({lead + spelling, lead.size()});
 }
 
