@@ -335,8 +335,9 @@ bool is_program(const std::string& word) {
       [&](std::string_view folder) { return is_executable(std::filesystem::path{folder} / word); });
 }
 
-/// Throws CLI::ParseError if `name`, the first word after "--", is a program. With an empty variable,
-/// `once $JOB -- sh job.sh` would otherwise share the lock and the marker "sh" with other jobs.
+/// Throws CLI::ParseError if `name`, the first word after "--", is a program. With an empty
+/// variable, `once $JOB -- sh job.sh` would otherwise share the lock and the marker "sh" with other
+/// jobs.
 void refuse_program_as_name(const std::string& name, const std::string& subcommand) {
   if (!is_program(name)) return;
   throw CLI::ParseError("the lock's name is missing before \"--\", and \"" + name +
@@ -345,7 +346,8 @@ void refuse_program_as_name(const std::string& name, const std::string& subcomma
 }
 
 /// Lets `app` parse `words`. CLI11 would drop the word "++", which is its mark for the end of a
-/// subcommand. So that word is passed with a NUL, which no argument can contain, and is then restored.
+/// subcommand. So that word is passed with a NUL, which no argument can contain, and is then
+/// restored.
 void parse_words(CLI::App& app, std::vector<std::string> words) {
   const std::string plain = "++", escaped = plain + '\0';
   std::ranges::replace(words, plain, escaped);
@@ -397,8 +399,8 @@ void read_name(const CLI::App& subcommand, std::vector<std::string> rest, Argume
     throw CLI::RequiredError(arguments.subcommand == "reset" ? "NAME or --all" : "NAME");
 }
 
-/// Fills `arguments` from the `words` before "--" and the `rest` after it. Returns an exit status if
-/// there is nothing to run, because the help, the version or a usage error has been printed.
+/// Fills `arguments` from the `words` before "--" and the `rest` after it. Returns an exit status
+/// if there is nothing to run, because the help, the version or a usage error has been printed.
 std::optional<int> parse_arguments(const std::vector<std::string>& words,
                                    const std::vector<std::string>& rest, Arguments& arguments) {
   CLI::App app{

@@ -105,15 +105,16 @@ std::string_view credentials_of(std::string_view uri, std::size_t scheme_end) {
   return is_for_redis && has_invalid_port ? rest : "";
 }
 
-/// Returns where the longest secret at the start of `text` begins, after its lead, and where it ends.
-/// Both positions are 0 if there is no secret.
+/// Returns where the longest secret at the start of `text` begins, after its lead, and where it
+/// ends. Both positions are 0 if there is no secret.
 ///
 /// The library shortens a long name in its messages, so the first part of a secret counts if "..."
 /// follows it. A long first part always counts, so that the caller never compares it again.
 std::pair<std::size_t, std::size_t> secret_at(std::string_view text) {
   constexpr std::size_t long_part = 64;
   std::pair<std::size_t, std::size_t> found;
-  // The secrets from `first` to `last` are those that begin with the first `size` bytes of the text.
+  // The secrets from `first` to `last` are those that begin with the first `size` bytes of the
+  // text.
   auto first = secrets.cbegin(), last = secrets.cend();
   for (std::size_t size = 0; first != last; ++size) {
     const bool is_cut = text.substr(size).starts_with("...\"");

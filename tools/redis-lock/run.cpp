@@ -241,8 +241,8 @@ struct CommandOutcome {
   bool was_asked_to_stop = false;
 };
 
-/// Starts the command, unless the lock is already lost, and supervises it until it has ended. If the
-/// system fails, releases the lock and throws.
+/// Starts the command, unless the lock is already lost, and supervises it until it has ended. If
+/// the system fails, releases the lock and throws.
 CommandOutcome run_command(Guardian& guardian, const Signals& signals, const LockOrPermit& lockable,
                            const std::atomic<bool>& lost, const RunOptions& run) {
   CommandOutcome outcome;
@@ -285,8 +285,8 @@ std::optional<Error> mark_if_done(Once& once, const RunOptions& run,
   return try_store_marker(once);
 }
 
-/// Stores the marker of `once`, releases the lock, and returns how redis-lock must exit. Throws Error
-/// if the marker could not be stored.
+/// Stores the marker of `once`, releases the lock, and returns how redis-lock must exit. Throws
+/// Error if the marker could not be stored.
 ExitResult finish_run(const LockOrPermit& lockable, const std::atomic<bool>& lost,
                       const RunOptions& run, const CommandOutcome& outcome) {
   const auto not_marked = lockable.once ? mark_if_done(*lockable.once, run, outcome) : std::nullopt;

@@ -120,8 +120,9 @@ bool is_uri_assignment(std::string_view word) {
   return unquoted == "REDIS_URL=" || unquoted == "REDIS_URL+=";
 }
 
-/// Returns whether a shell may assign to REDIS_URL somewhere in `line`, as in `A=1; REDIS_URL=...` or
-/// `readonly REDIS_URL=...`. The arguments of an ordinary command, such as `echo`, assign nothing.
+/// Returns whether a shell may assign to REDIS_URL somewhere in `line`, as in `A=1; REDIS_URL=...`
+/// or `readonly REDIS_URL=...`. The arguments of an ordinary command, such as `echo`, assign
+/// nothing.
 bool may_assign_uri(std::string_view line) {
   const auto is_among = [](std::string_view word, std::initializer_list<std::string_view> words) {
     return std::ranges::find(words, word) != words.end();
