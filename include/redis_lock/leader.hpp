@@ -2,17 +2,18 @@
 
 #include <redis_lock/detail/base/hide_macros.hpp>
 
+#include <redis_lock/client.hpp>
 #include <redis_lock/detail/base/config.hpp>
+#include <redis_lock/options.hpp>
+
 #ifdef __cpp_lib_jthread
 
 #include <cstdint>
 #include <functional>
 #include <string>
 
-#include <redis_lock/client.hpp>
 #include <redis_lock/detail/base/fork.hpp>
 #include <redis_lock/detail/base/thread.hpp>
-#include <redis_lock/options.hpp>
 
 namespace redis_lock {
 

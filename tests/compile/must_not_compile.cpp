@@ -3,6 +3,10 @@
 #include <chrono>
 #include <mutex>
 #include <redis_lock/leader.hpp>
+
+// Before the other headers, so that the hint needs only leader.hpp.
+void lead_in_cxx17(redis_lock::Client, redis_lock::Leader&);  // expected-error {{needs C++20}}
+
 #include <redis_lock/redis_lock.hpp>
 
 using namespace std::chrono_literals;
@@ -16,8 +20,6 @@ void construct() {
   redis_lock::SharedLock shared(borrowed, "n");     // expected-error {{no matching constructor}}
   redis_lock::Semaphore permits(borrowed, "n", 1);  // expected-error {{no matching constructor}}
 }
-
-void lead_in_cxx17(redis_lock::Leader&);  // expected-error {{needs C++20}}
 
 void give_a_duration(redis_lock::Options& options) {
   options.expire = 30s;
