@@ -58,9 +58,9 @@ TEST_F(BlockTime, KeepsItsBoundsWhateverTtlTheServerReports) {
   for (const auto& [left, timeout] : {std::pair{0LL, "0.005"},  // in its last millisecond
                                       {-2LL, "0.005"},          // freed in between
                                       {std::numeric_limits<long long>::max() - 1, "3.000"}}) {
-    redis.instead = [left = left](const Exchange& exchange) {
+    redis.instead = [ttl = left](const Exchange& exchange) {
       if (exchange.waits()) return Replies{nil(), status("OK"), integer(0)};
-      return Replies{nil(), integer(left)};
+      return Replies{nil(), integer(ttl)};
     };
     ASSERT_TRUE(acquire(30s));
     EXPECT_EQ(redis.blpop_timeouts().back(), timeout);

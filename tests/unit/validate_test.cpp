@@ -70,9 +70,9 @@ TEST(ValidatedFleet, HasAddressesAndNames) {
   EXPECT_THAT(change([](auto& all) { all.addresses.clear(); }), HasSubstr("addresses"));
   for (const auto& [bad, culprit] :
        {std::pair{Address{"", 1}, "host"}, {Address{"h", 0}, "port"}}) {
-    EXPECT_THAT(change([&, bad = bad](auto& all) { all.addresses.push_back(bad); }),
+    EXPECT_THAT(change([&, address = bad](auto& all) { all.addresses.push_back(address); }),
                 HasSubstr(culprit));
-    EXPECT_THAT(complaint([bad = bad](Endpoint& endpoint) { endpoint.cluster = {bad}; }),
+    EXPECT_THAT(complaint([address = bad](Endpoint& endpoint) { endpoint.cluster = {address}; }),
                 HasSubstr(culprit));
   }
 }
