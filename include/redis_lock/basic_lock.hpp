@@ -49,7 +49,8 @@ class WaitReceiver;
 ///
 /// **pthread_cancel().** Members that block are cancellation points, and a cancelled call acquires
 /// nothing. unlock(), the destructor and the overloads with std::error_code are not cancellation
-/// points.
+/// points. This promise needs glibc. With another C library, such as musl, cancelling a thread
+/// inside a member can crash the process.
 ///
 /// **Program exit.** exit() releases a static lock object, unless another running thread has
 /// acquired it. In that case the lock stays held until that thread unlocks it, or until the process
