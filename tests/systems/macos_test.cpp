@@ -37,6 +37,14 @@ TEST(AsMacos, OwnSocketHasSigpipeDisabledAndClosesOnExec) {
   EXPECT_EQ(::fcntl(socket.get(), F_GETFD), FD_CLOEXEC);
 }
 
+TEST(AsMacos, BorrowedContextHasSigpipeDisabled) {
+  const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
+  ASSERT_FALSE(has_sigpipe_disabled(context->fd));
+  Lock lock{context.get(), unique_name("job")};
+  lock.lock();
+  EXPECT_TRUE(has_sigpipe_disabled(context->fd));
+}
+
 TEST(AsMacos, QuorumLocksSurviveOneFrozenNode) {
   QuorumServers servers{3};
   const auto nodes = servers.clients("command_timeout=30s");

@@ -3,6 +3,7 @@
 #include <hiredis/hiredis.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <cstddef>
 #include <cstdint>
 #include <optional>
@@ -106,6 +107,7 @@ class BorrowedConnection final : public Connection {
   /// once the connection is shut down. If replies to the owner come first, or if ECHO is refused,
   /// all remaining replies are read, so that the caller can undo what has run.
   void send_after_echo(const Commands& commands, Time deadline) {
+    if (!system::disable_sigpipe(context_->fd)) throw failure_of_socket(EPIPE);
     const auto marker = unique_echo_marker();
     send_owned(*context_, incoming_, Commands{}.add({"ECHO", marker}).bytes() + commands.bytes(),
                deadline);
