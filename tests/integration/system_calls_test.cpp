@@ -5,6 +5,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include <redis_lock/detail/net/borrowed_connection.hpp>
+
 #include "integration.hpp"
 
 namespace {
@@ -93,6 +95,18 @@ TEST_F(SystemCalls, BorrowedContextSetsNoSocketOption) {
   borrowed.unlock();
   EXPECT_EQ(counts.sends, 2);
   EXPECT_EQ(counts.options_set, 0);
+}
+
+TEST_F(SystemCalls, LongWaitOverABorrowedContextSendsOnlyKeepAlives) {
+  const auto context = connect_hiredis(endpoint);
+  redis_lock::detail::BorrowedConnection connection{*context};
+  redis_lock::detail::Commands commands;
+  held_by_somebody();
+  counts = {};
+  // The server ends the wait long before the first nudge is due.
+  (void)connection.exchange(commands.add({"GET", key}).add({"BLPOP", signal + "-empty", "5"}),
+                            1min);
+  EXPECT_EQ(counts.sends, 2) << "the commands, and one empty line after 3 s";
 }
 
 TEST_F(SystemCalls, DeferredReleaseTakesOneSend) {

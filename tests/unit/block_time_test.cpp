@@ -143,7 +143,7 @@ TEST_F(OvertakenWaiter, IsRememberedUntilAWaitIsShort) {
   redis.in(10s, [&] { redis.free(); });
   EXPECT_TRUE(wait_for(1min));
   EXPECT_TRUE(contention.was_overtaken);
-  redis.hold_for(100ms);
+  redis.hold_for(2s);
   EXPECT_TRUE(wait_for(1min));
   EXPECT_FALSE(contention.was_overtaken);
 }

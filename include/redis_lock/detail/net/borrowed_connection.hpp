@@ -125,7 +125,7 @@ class BorrowedConnection final : public Connection {
   ///
   /// An error that names ECHO, such as NOPERM, is the reply to ours, so the owner can continue. An
   /// error such as NOAUTH or BUSY can also be a late reply to the owner. Unless the marker follows,
-  /// we cannot tell, and one of our replies may still be on its way.
+  /// we cannot tell whose reply it is, so one of ours may still be on its way.
   [[nodiscard]] Failure drain_after(const Reply& first, const std::string& marker,
                                     std::size_t count, Time deadline) {
     const bool names_echo = first.is_error() && mentions_echo(first.text);

@@ -68,10 +68,13 @@ struct ReplyWait {
   /// When to send the next keep-alive, so that no proxy or firewall drops the connection as idle.
   /// It is `never` if the wait needs none.
   Time keep_alive_at = never;
+  milliseconds keep_alive_every = keep_alive_interval;
 
   /// Returns the time at which on_timer() must be called if no reply has arrived: the time of the
-  /// next nudge or of the timeout, whichever is earlier.
-  [[nodiscard]] Time due(Time now) const { return std::min(timeout_at(now), nudge_timer.at); }
+  /// next nudge, of the next keep-alive or of the timeout, whichever is first.
+  [[nodiscard]] Time due(Time now) const {
+    return std::min({timeout_at(now), nudge_timer.at, keep_alive_at});
+  }
   /// Sends any nudge or keep-alive that is due. Throws timed_out at the deadline, and if the
   /// WaitMonitor aborts the wait.
   void on_timer(redisContext& context, Time now) {
@@ -79,7 +82,7 @@ struct ReplyWait {
     if (now >= nudge_timer.at) nudge_timer.send(context, now, deadline);
     if (now < keep_alive_at) return;
     Nudge::write_empty_line(context, deadline);
-    keep_alive_at = now + keep_alive_interval;
+    keep_alive_at = now + keep_alive_every;
   }
   /// Blocks until the socket is readable, and sends nudges and keep-alives meanwhile. Throws
   /// timed_out at the deadline, if the WaitMonitor aborts the wait, or if the wait is cancelled.

@@ -25,7 +25,7 @@ struct Contention {
   /// release may be about to wake a waiter.
   bool has_unconfirmed_release = false;
   /// True if the lock has passed to another client while a waiter on a borrowed context was blocked,
-  /// and no such waiter has got the lock within timing::short_wait since.
+  /// and one short BLPOP would not have been enough for any later acquisition.
   bool was_overtaken = false;
 
   /// Returns whether the lock is hot: the last short_waits_to_become_hot waits were all short. The
