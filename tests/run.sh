@@ -25,7 +25,7 @@ tool_packages=(
   libsqlite3-dev  # the database of the examples
   libcli11-dev nlohmann-json3-dev  # for the program redis-lock
   doxygen   # builds the reference
-  gdb       # finds the frames of a lock() that docs/architecture.md lists
+  gdb       # finds the frames of a lock() that docs/internals/architecture.md lists
   clang-format clang-tidy  # tests/lint.sh
   bash-completion zsh fish mandoc  # the completions of redis-lock, and its manual page
   jq python3-yaml  # for the recipes of redis-lock

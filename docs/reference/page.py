@@ -11,7 +11,7 @@ import sys
 
 path = os.path.realpath(sys.argv[1])
 folder = os.path.dirname(path)
-root = folder if os.path.exists(os.path.join(folder, "LICENSE")) else os.path.dirname(folder)
+root = os.path.realpath(os.path.join(os.path.dirname(__file__), "..", ".."))
 
 
 def label_of_page(page):
@@ -26,7 +26,7 @@ def anchor(heading):
 
 def is_page(file):
     return file.endswith(".md") and (
-        os.path.relpath(file, root) in ("README.md", "CONTRIBUTING.md") or os.path.dirname(file) == os.path.join(root, "docs"))
+        os.path.relpath(file, root) in ("README.md", "CONTRIBUTING.md") or file.startswith(os.path.join(root, "docs", "")))
 
 
 def link(match):

@@ -48,7 +48,8 @@ set(DOXYGEN_FILTER_PATTERNS "\"*.md=${Python3_EXECUTABLE} ${redis_lock_filter}\"
 
 file(GLOB redis_lock_public_headers CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/include/redis_lock/*.hpp)
 file(GLOB redis_lock_pages CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/README.md
-  ${PROJECT_SOURCE_DIR}/CONTRIBUTING.md ${PROJECT_SOURCE_DIR}/docs/*.md)
+  ${PROJECT_SOURCE_DIR}/CONTRIBUTING.md ${PROJECT_SOURCE_DIR}/docs/*.md
+  ${PROJECT_SOURCE_DIR}/docs/internals/*.md)
 doxygen_add_docs(redis_lock_reference ${redis_lock_public_headers} ${redis_lock_pages}
   ${CMAKE_CURRENT_LIST_DIR}/names.dox ${CMAKE_CURRENT_LIST_DIR}/pages.dox
   WORKING_DIRECTORY ${PROJECT_SOURCE_DIR}

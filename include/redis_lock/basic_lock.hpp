@@ -55,7 +55,7 @@ class WaitReceiver;
 /// **Program exit.** exit() releases a static lock object, unless another running thread has
 /// acquired it. In that case the lock stays held until that thread unlocks it, or until the process
 /// has ended and the lease has expired. The object's memory stays valid for other threads, but they
-/// cannot acquire it again. docs/exit-and-fork.md has the details and the limits.
+/// cannot acquire it again. docs/process.md has the details and the limits.
 ///
 /// **fork().** In the child the object starts free. Nothing that the child does with it affects
 /// what the parent holds.

@@ -22,14 +22,14 @@ endif()
 # Relative links of the pages lead to a file, and to a heading in it.
 file(GLOB pages CONFIGURE_DEPENDS
   ${redis_lock_SOURCE_DIR}/*.md ${redis_lock_SOURCE_DIR}/docs/*.md ${redis_lock_SOURCE_DIR}/cmake/packaging/*.md
-  ${redis_lock_SOURCE_DIR}/tests/README.md)
+  ${redis_lock_SOURCE_DIR}/docs/internals/*.md ${redis_lock_SOURCE_DIR}/tests/README.md)
 check(links ${pages})
 # The recipes are programs, which tests/recipes/ runs.
 check(recipes ${redis_lock_SOURCE_DIR}/examples ${pages})
 # The pictures have a readable size, work in dark mode, and have alternative texts.
 check(pictures ${redis_lock_SOURCE_DIR})
-# The scripts in docs/protocol.md are those that the library sends.
-check(scripts ${redis_lock_SOURCE_DIR}/docs/protocol.md
+# The scripts in docs/internals/protocol.md are those that the library sends.
+check(scripts ${redis_lock_SOURCE_DIR}/docs/internals/protocol.md
   ${redis_lock_SOURCE_DIR}/include/redis_lock/detail/protocol/scripts.hpp)
 # The argument for mutual exclusion names functions that exist, and counts their files.
 check(argument ${redis_lock_SOURCE_DIR})
@@ -50,14 +50,14 @@ target_compile_definitions(redis_lock_error_samples_test PRIVATE "REDIS_LOCK_DOC
 add_test(NAME docs.diagrams COMMAND ${redis_lock_SOURCE_DIR}/docs/diagrams/draw.sh --check)
 set_tests_properties(docs.diagrams PROPERTIES LABELS docs TIMEOUT 60)
 
-# The call path of lock() in docs/architecture.md. Without optimisation, so that each function has a frame.
+# The call path of lock() in docs/internals/architecture.md. Without optimisation, so that each function has a frame.
 find_program(GDB gdb)
 mark_as_advanced(GDB)
 if(GDB AND Python3_FOUND)
   add_executable(redis_lock_lock_path lock_path.cpp)
   target_compile_options(redis_lock_lock_path PRIVATE -O0 -g)
   target_link_libraries(redis_lock_lock_path PRIVATE redis_lock::redis_lock redis_lock_warnings)
-  check(lock_path $<TARGET_FILE:redis_lock_lock_path> ${redis_lock_SOURCE_DIR}/docs/architecture.md)
+  check(lock_path $<TARGET_FILE:redis_lock_lock_path> ${redis_lock_SOURCE_DIR}/docs/internals/architecture.md)
 else()
   redis_lock_left_out("the test of the call path of lock()" "gdb and Python (Debian: gdb python3)")
 endif()

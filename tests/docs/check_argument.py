@@ -9,7 +9,7 @@ import re
 import sys
 
 project = pathlib.Path(sys.argv[1])
-page = (project / "docs/architecture.md").read_text(encoding="utf-8")
+page = (project / "docs/internals/architecture.md").read_text(encoding="utf-8")
 argument = page.split("### The argument for mutual exclusion")[1].split("\n#")[0]
 rows = re.findall(r"^\|.+\| `(\w+/\w+\.hpp)` \| (.+) \|$", argument, re.MULTILINE)
 

@@ -8,9 +8,9 @@ import pathlib
 import re
 import sys
 
-root = pathlib.Path(sys.argv[1])
-pages = [*root.glob("*.md"), *root.glob("docs/*.md")]
-images = [(page.parent / target, alternative) for page in pages
+root = pathlib.Path(sys.argv[1]).resolve()
+pages = [*root.glob("*.md"), *root.glob("docs/**/*.md")]
+images = [((page.parent / target).resolve(), alternative) for page in pages
           for alternative, target in re.findall(r"!\[([^\]]*)\]\(([^)]+)\)", page.read_text(encoding="utf-8"))]
 failures = [f"{path}: the alternative text says too little: '{text}'" for path, text in images if len(text.split()) < 8]
 for path in sorted(root.glob("docs/*/*.svg")):

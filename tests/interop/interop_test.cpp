@@ -1,5 +1,5 @@
 // C++ processes and Python processes share locks. The Python is peer.py, over Debian's redis-py, in two
-// styles: as python-redis-lock 4.0, and as docs/protocol.md advises.
+// styles: as python-redis-lock 4.0, and as docs/internals/protocol.md advises.
 
 #include <unistd.h>
 

@@ -1,4 +1,4 @@
-"""A Python process that shares locks with redis_lock, over the wire protocol of docs/protocol.md and by
+"""A Python process that shares locks with redis_lock, over the wire protocol of docs/internals/protocol.md and by
 nothing but redis-py. interop_test.cpp starts it:
 
     peer.py <URI> <name> <style> <journal> <action> [options]
@@ -6,7 +6,7 @@ nothing but redis-py. interop_test.cpp starts it:
 The styles are what such processes look like:
     classic      as python-redis-lock 4.0: leases of whole seconds, SET only after the BLPOP has ended,
                  scripts by redis-py's register_script (EVALSHA, on NOSCRIPT SCRIPT LOAD and EVALSHA)
-    pipelined    as docs/protocol.md advises: milliseconds, SET in the same write as the BLPOP, no wait
+    pipelined    as docs/internals/protocol.md advises: milliseconds, SET in the same write as the BLPOP, no wait
                  longer than the holder's lease, scripts by EVALSHA, on NOSCRIPT by EVAL
     polling      redis-py's own Lock: no other protocol, but the same key where Options::key_prefix is empty
 

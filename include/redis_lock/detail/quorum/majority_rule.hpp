@@ -77,7 +77,7 @@ class NodeKey : Pinned {
 /// with the clock. The keeper reports a loss if has_majority() is false after an extension, and
 /// never revives a lock that has expired.
 ///
-/// Not thread-safe. See "Who holds the lock" in docs/protocol.md, and docs/quorum.md.
+/// Not thread-safe. See "Who holds the lock" in docs/internals/protocol.md, and docs/quorum.md.
 class MajorityRule {
  public:
   using Kind = NodeRequest::Kind;

@@ -33,7 +33,7 @@ namespace redis_lock::detail {
 ///   voting   It requests the key from all nodes, because the lock seems free or a claim was
 ///            granted. It gives way if the arbiter's key holds a rival's id.
 ///
-/// Not thread-safe. See "Whose turn it is" in docs/protocol.md.
+/// Not thread-safe. See "Whose turn it is" in docs/internals/protocol.md.
 class QuorumWaiter {
  public:
   using Kind = NodeRequest::Kind;
