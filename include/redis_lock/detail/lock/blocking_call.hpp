@@ -35,13 +35,13 @@ namespace redis_lock::detail {
 ///
 /// Threads. Only the calling thread uses this object.
 template <class Backend>
-class BlockingAcquisition : Pinned {
+class BlockingCall : Pinned {
  public:
   using LeasePtr = typename LocalState<Backend>::LeasePtr;
 
   /// `operation` is the function name for error messages. `cancellation` may be null.
-  BlockingAcquisition(LocalState<Backend>& state, const char* operation, const Deadline& deadline,
-                      Cancellation* cancellation)
+  BlockingCall(LocalState<Backend>& state, const char* operation, const Deadline& deadline,
+               Cancellation* cancellation)
       : state_(state),
         operation_name_(operation),
         deadline_(deadline),
