@@ -168,8 +168,8 @@ class Error : public std::system_error {
 
  private:
   friend class detail::Failure;
-  bool is_transient_ = false;  // see Failure::is_transient(const Error&)
-  bool is_temporary_ = false;  // see Failure::is_temporary(const Error&)
+  bool is_transient_ = false;       // see Failure::is_transient(const Error&)
+  bool may_succeed_later_ = false;  // see Failure::may_succeed_later(const Error&)
 };
 
 }  // namespace redis_lock

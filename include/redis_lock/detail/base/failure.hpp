@@ -44,13 +44,13 @@ class Failure : public std::runtime_error {
   /// Returns whether the cause may end, even if that takes longer than retry_for. After such a
   /// failure, the writes that finish a holder's work are retried: the release, without which the
   /// lock stays taken, and the marker of call_once(), without which the job runs again.
-  [[nodiscard]] bool is_temporary() const noexcept { return kind_ != Kind::final; }
+  [[nodiscard]] bool may_succeed_later() const noexcept { return kind_ != Kind::final; }
 
   /// Returns this failure as the application sees it. `context` names the operation and the lock.
   [[nodiscard]] Error to_error(const std::string& context) const {
     Error error{code_, context + what()};
     error.is_transient_ = is_transient();
-    error.is_temporary_ = is_temporary();
+    error.may_succeed_later_ = may_succeed_later();
     return error;
   }
   /// Returns whether `error` was made from a transient Failure. Its code does not show that:
@@ -58,9 +58,9 @@ class Failure : public std::runtime_error {
   [[nodiscard]] static bool is_transient(const Error& error) noexcept {
     return error.is_transient_;
   }
-  /// Returns whether `error` was made from a Failure for which is_temporary() is true.
-  [[nodiscard]] static bool is_temporary(const Error& error) noexcept {
-    return error.is_temporary_;
+  /// Returns whether `error` was made from a Failure for which may_succeed_later() is true.
+  [[nodiscard]] static bool may_succeed_later(const Error& error) noexcept {
+    return error.may_succeed_later_;
   }
 
  private:

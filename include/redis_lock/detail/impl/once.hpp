@@ -66,7 +66,7 @@ REDIS_LOCK_DEFINITION void Once::store_marker(const std::function<bool()>& shoul
     try {
       return store(id(), period_);
     } catch (const Error& error) {
-      if (!Failure::is_temporary(error)) throw;
+      if (!Failure::may_succeed_later(error)) throw;
       sleep_until(Time::clock::now() + pauses.next(), nullptr);  // retry_for may be 0
       const bool may_last_forever = !has_expiry || !Failure::is_transient(error);
       if (!owns_lock() || (may_last_forever && Time::clock::now() >= give_up_at)) throw;

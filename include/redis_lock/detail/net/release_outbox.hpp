@@ -101,7 +101,7 @@ class ReleaseOutbox : Pinned {
       } else {
         runner_.pool().give_back(std::exchange(last, nullptr));
       }
-      if (failure.is_temporary()) send_after_attempt(std::move(last), *target, lease);
+      if (failure.may_succeed_later()) send_after_attempt(std::move(last), *target, lease);
       throw;
     }
   }

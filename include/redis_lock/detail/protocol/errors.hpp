@@ -64,7 +64,7 @@ inline constexpr std::array known_errors{
     // The server cannot save its data, and refuses all writes: SET, BLPOP, extensions and releases.
     // That lasts until its disk has room again, which is usually longer than retry_for, so the
     // administrator must know immediately. A renewal is still retried until the lease expires, as
-    // after any error. So are a release and a marker: see Failure::is_temporary().
+    // after any error. So are a release and a marker: see Failure::may_succeed_later().
     KnownError{"MISCONF", ErrorClass::final},
 
     // The server is out of memory, which only other clients can change. Releases and extensions
@@ -167,7 +167,7 @@ inline constexpr std::array known_errors{
 
 /// Returns whether the error with this text refuses all writes until the server has disk space
 /// (MISCONF) or memory (OOM) again. The command or script has written nothing. An ordinary
-/// operation reports these errors immediately, but see Failure::is_temporary().
+/// operation reports these errors immediately, but see Failure::may_succeed_later().
 [[nodiscard]] inline bool is_write_suspension(std::string_view error_text) {
   const auto text = without_script_wrapper(error_text);
   return begins_with(text, "MISCONF ") || begins_with(text, "OOM ");
@@ -195,8 +195,8 @@ inline constexpr std::array known_errors{
 
 /// Converts an error reply to a Failure with the same text. An error about credentials gives a
 /// final authentication_failed. Any other gives server_error, which is transient if
-/// classify_error() says so, and temporary if is_write_suspension() does. A final server_error may
-/// have advice appended.
+/// classify_error() says so, and may succeed later if is_write_suspension() does. A final
+/// server_error may have advice appended.
 [[nodiscard]] inline Failure failure_of(const Reply& error) {
   const auto error_class = classify_error(error.text);
   if (error_class == ErrorClass::credentials) return {errc::authentication_failed, error.text};

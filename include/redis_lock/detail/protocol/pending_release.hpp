@@ -210,7 +210,7 @@ class PendingRelease : Pinned {
       on_release_confirmed(is_repeated ? ScriptResult::ok : result);
     } catch (const Failure& failure) {
       on_failure(failure);
-      if (failure.is_temporary()) return Outcome::refused;
+      if (failure.may_succeed_later()) return Outcome::refused;
     } catch (const std::exception&) {  // no memory for the text
     }
     return Outcome::ended;
