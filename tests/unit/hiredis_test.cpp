@@ -66,7 +66,7 @@ using Poison = OverHiredis;
 
 TEST_F(Sending, SendsTheBytesAsTheyAre) {
   const std::string bytes{"*1\r\n$2\r\n\0%\r\n", 12};
-  send_owned(*context, incoming, bytes, never);
+  send_bytes(*context, incoming, bytes, never);
   send_through_hiredis(*context, bytes, never);
   std::string got(100, '\0');
   got.resize(static_cast<std::size_t>(system::recv(sockets.peer(), got.data(), got.size(), 0)));
@@ -100,7 +100,7 @@ TEST_F(Sending, KeepsTheOrderAfterAPartialWrite) {
 TEST_F(Sending, ToAPeerThatNeverReadsTimesOut) {
   set_timeout(SO_SNDTIMEO, 10ms);
   const auto failure = failure_of_run([&] {
-    send_owned(*context, incoming, std::string(1 << 24, 'x'), Time::clock::now() + 10ms);
+    send_bytes(*context, incoming, std::string(1 << 24, 'x'), Time::clock::now() + 10ms);
     return 0;
   });
   EXPECT_EQ(failure.code(), errc::timed_out);

@@ -120,7 +120,7 @@ TEST_F(Sigpipe, OfASendIsATransientFailure) {
     return false;
   };
   EXPECT_TRUE(is_true_in_child([&] {
-    return is_lost([&] { send_owned(*context, incoming, "x", never); }) &&
+    return is_lost([&] { send_bytes(*context, incoming, "x", never); }) &&
            is_lost([&] { send_through_hiredis(*context, "x", never); }) && context->err != 0 &&
            !is_blocked(SIGPIPE) && !is_pending(SIGPIPE);
   }));

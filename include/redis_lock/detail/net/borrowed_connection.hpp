@@ -86,7 +86,7 @@ class BorrowedConnection final : public Connection {
 
   [[nodiscard]] bool send_if_borrowed(const Commands& commands, Time deadline) override {
     if (std::exchange(has_sent_echo_, true)) {
-      send_owned(*context_, incoming_, commands.bytes(), deadline);
+      send_bytes(*context_, incoming_, commands.bytes(), deadline);
     } else {
       send_after_echo(commands, deadline);
     }
@@ -109,7 +109,7 @@ class BorrowedConnection final : public Connection {
   void send_after_echo(const Commands& commands, Time deadline) {
     if (!system::disable_sigpipe(context_->fd)) throw failure_of_socket(EPIPE);
     const auto marker = unique_echo_marker();
-    send_owned(*context_, incoming_, Commands{}.add({"ECHO", marker}).bytes() + commands.bytes(),
+    send_bytes(*context_, incoming_, Commands{}.add({"ECHO", marker}).bytes() + commands.bytes(),
                deadline);
     const auto first = read_reply(deadline);
     if (first.kind == Reply::Kind::string && first.text == marker) return;
