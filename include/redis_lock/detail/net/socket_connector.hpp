@@ -28,6 +28,7 @@
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/net/openssl.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/error.hpp>
