@@ -27,6 +27,7 @@
 #include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/release_outbox.hpp>
+#include <redis_lock/detail/net/reply_reader.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/redis_lock.hpp>
 

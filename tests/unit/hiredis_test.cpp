@@ -5,6 +5,7 @@
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>
+#include <redis_lock/detail/net/reply_reader.hpp>
 #include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/net/socket_connector.hpp>
 #include <redis_lock/reply.hpp>

@@ -8,6 +8,7 @@
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>
+#include <redis_lock/detail/net/reply_reader.hpp>
 #include <redis_lock/detail/net/reply_wait.hpp>
 
 #include "socket_pair.hpp"

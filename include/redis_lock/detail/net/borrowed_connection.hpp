@@ -17,6 +17,7 @@
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/net/reply_reader.hpp>
 #include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>

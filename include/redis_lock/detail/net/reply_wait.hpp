@@ -12,6 +12,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/net/reply_reader.hpp>
 #include <redis_lock/detail/protocol/monitored_wait.hpp>
 #include <redis_lock/reply.hpp>
 
