@@ -30,6 +30,7 @@
 #include <redis_lock/detail/lock/client_state.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/shared_value.hpp>
+#include <redis_lock/detail/lock/wait_reporter.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
