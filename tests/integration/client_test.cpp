@@ -4,10 +4,10 @@
 #include <sys/resource.h>
 #endif
 
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/lock/maintenance.hpp>
 #include <redis_lock/detail/net/operation_runner.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 
 #include "integration.hpp"
 #include "support/environment.hpp"

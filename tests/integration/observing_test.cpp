@@ -4,7 +4,7 @@
 
 #include <cstdint>
 
-#include <redis_lock/detail/net/statistics.hpp>
+#include <redis_lock/detail/base/counters.hpp>
 
 #include "async.hpp"
 #include "support/await_sleep.hpp"

@@ -16,8 +16,8 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/event.hpp>
 #include <redis_lock/options.hpp>
 

@@ -8,12 +8,12 @@
 
 #include <gtest/gtest.h>
 
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/lock/renewer.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/event.hpp>
 #include <redis_lock/options.hpp>
 

@@ -1,6 +1,6 @@
 #include <gtest/gtest.h>
 
-#include <redis_lock/detail/net/statistics.hpp>
+#include <redis_lock/detail/net/round_trips.hpp>
 
 namespace redis_lock_test {
 namespace {

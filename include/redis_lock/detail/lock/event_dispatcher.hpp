@@ -18,6 +18,7 @@
 #include <system_error>
 #include <utility>
 
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
@@ -25,7 +26,6 @@
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/base/thread_pool.hpp>
 #include <redis_lock/detail/lock/loss_report.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/event.hpp>

@@ -9,10 +9,10 @@
 #include <utility>
 
 #include <redis_lock/detail/base/cancellation.hpp>
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/event.hpp>
 

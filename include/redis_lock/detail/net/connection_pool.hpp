@@ -10,13 +10,13 @@
 #include <memory>
 #include <utility>
 
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/idle_connections.hpp>
 #include <redis_lock/detail/net/reservations.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/pending_release.hpp>

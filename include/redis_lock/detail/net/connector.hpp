@@ -11,6 +11,7 @@
 #include <vector>
 
 #include <redis_lock/detail/base/cancellation.hpp>
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
@@ -18,7 +19,7 @@
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/idle_connections.hpp>
 #include <redis_lock/detail/net/pending_connection.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
+#include <redis_lock/detail/net/round_trips.hpp>
 #include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>

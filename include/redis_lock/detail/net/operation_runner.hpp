@@ -6,6 +6,7 @@
 #include <optional>
 #include <utility>
 
+#include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/failure.hpp>
@@ -14,7 +15,6 @@
 #include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/outages.hpp>
 #include <redis_lock/detail/net/retry_policy.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
 #include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>

@@ -14,7 +14,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/net/pipeline.hpp>
-#include <redis_lock/detail/net/statistics.hpp>
+#include <redis_lock/detail/net/round_trips.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/reply.hpp>
