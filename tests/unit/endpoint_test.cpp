@@ -5,7 +5,7 @@
 
 #include <redis_lock/detail/net/handshake.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/endpoint.hpp>
 

@@ -17,6 +17,7 @@
 
 #include <nlohmann/json.hpp>
 #include <redis_lock/cache.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/inspect.hpp>

@@ -18,7 +18,7 @@
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/lock/lock_state.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/options.hpp>

@@ -32,6 +32,7 @@
 #include <redis_lock/detail/lock/shared_value.hpp>
 #include <redis_lock/detail/lock/wait_reporter.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>

@@ -6,6 +6,7 @@
 #include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/fork.hpp>
 #include <redis_lock/detail/base/system.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/leader.hpp>
 #ifdef __cpp_lib_jthread
@@ -32,7 +33,6 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>

@@ -19,6 +19,7 @@
 #include <redis_lock/detail/lock/keyspace.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>

@@ -19,7 +19,7 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
 #include <redis_lock/detail/impl/lock_in_order.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/multi_lock.hpp>
 

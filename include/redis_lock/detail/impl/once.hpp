@@ -19,7 +19,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/impl/cache.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/once.hpp>
 #include <redis_lock/options.hpp>

@@ -13,7 +13,7 @@
 #include <redis_lock/detail/impl/basic_lock.hpp>
 #include <redis_lock/detail/impl/client.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/options.hpp>

@@ -20,7 +20,7 @@
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/local_state.hpp>
 #include <redis_lock/detail/lock/wait_reporter.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/event.hpp>
 

@@ -26,7 +26,7 @@
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/lock/queue_outage.hpp>
 #include <redis_lock/detail/lock/renewer.hpp>
-#include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/event.hpp>

@@ -28,6 +28,7 @@
 #include <redis_lock/detail/net/operation_runner.hpp>
 #include <redis_lock/detail/net/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>

@@ -23,6 +23,7 @@
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/net/openssl.hpp>
 #include <redis_lock/detail/net/openssl_call.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/error.hpp>

@@ -15,6 +15,7 @@
 #include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/outages.hpp>
 #include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/monitored_wait.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>

@@ -26,6 +26,7 @@
 #include <redis_lock/detail/net/socket_connector.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/discovery.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/endpoint.hpp>

@@ -17,6 +17,7 @@
 #include <redis_lock/detail/lock/client_state.hpp>
 #include <redis_lock/detail/lock/maintenance.hpp>
 #include <redis_lock/detail/lock/renewer.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/quorum/keeper.hpp>
 #include <redis_lock/detail/quorum/quorum_channels.hpp>
 #include <redis_lock/detail/quorum/rivals.hpp>

@@ -12,6 +12,7 @@
 #include <vector>
 
 #include <redis_lock/detail/net/outages.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/quorum/node_channel.hpp>
 
 namespace redis_lock::detail {
