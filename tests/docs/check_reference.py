@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Says how many public names the reference has. Fails if one has no comment, cannot be linked to, or is in no test; or
-if the members of an aggregate are others.
+"""Counts the public names of the reference. Fails if a name has no comment, cannot be linked to, or is in no test; if
+the members of an aggregate have changed; or if docs/api.md does not list exactly the public functions and types.
 
 check_reference.py <folder of the tests> <tag file> <folder of Doxygen's XML>
 
@@ -13,6 +13,7 @@ import sys
 import xml.etree.ElementTree as xml
 
 tests, tag_file, xml_folder = map(pathlib.Path, sys.argv[1:])
+api_page = tests.resolve().parent / "docs" / "api.md"
 
 # Programs rely on the order of these members: a new one goes to the end.
 AGGREGATES = """
@@ -35,6 +36,9 @@ Stats: acquired contended timed_out released renewed renewals_failed lost abando
     total_hold longest_hold failed;
 Tls: ca_file cert_file key_file server_name insecure;
 """
+
+# These are using-declarations, which Doxygen may report as members. docs/api.md lists the function under BasicLock.
+INHERITED = {"GuardingLock::reset()", "Semaphore::reset()", "SharedLock::reset()"}
 
 
 def text_of(element, *children):
@@ -86,6 +90,62 @@ def aggregates():
         yield file.stem.split("_1_1")[-1] + ": " + " ".join(member.findtext("name") for member in members) + ";"
 
 
+def signature(scope, name, parameters):
+    """Identifies an overload by the names of its parameters. One entry covers both orders of an operator's operands."""
+    return f"{scope}{name}({', '.join(sorted(parameters) if name.startswith('operator') else parameters)})"
+
+
+def needs_entry(function):
+    """Destructors, and functions that are deleted or are the default copy or move, need no entry in docs/api.md."""
+    declaration = function.findtext("argsstring")
+    copies_or_moves = declaration.endswith("=default") and function.find("param") is not None
+    return not (function.findtext("name").startswith("~") or declaration.endswith("=delete") or copies_or_moves)
+
+
+def declared_api():
+    """Yields the public types and functions of the headers, without the namespace."""
+    for file in xml_folder.glob("*.xml"):
+        for compound in xml.parse(file).getroot().iter("compounddef"):
+            namespace, _, owner = compound.findtext("compoundname").partition("::")
+            if namespace != "redis_lock" or compound.get("kind") not in ("class", "struct", "namespace"):
+                continue
+            if owner:
+                yield owner
+            scope = owner + "::" if owner else ""
+            for member in compound.findall(".//memberdef[@prot='public']"):
+                name = member.findtext("name")
+                if member.get("kind") in ("enum", "typedef"):
+                    yield scope + name
+                elif member.get("kind") == "function" and needs_entry(member):
+                    yield signature(scope, name, [one.findtext("declname", "") for one in member.findall("param")])
+
+
+def listed_overloads(scope, entry):
+    """Yields the overloads that an entry such as `bool f(int a = 0[, b])` stands for."""
+    name, parameters = re.fullmatch(r"(?:[^(]* )?([^ (]+)\((.*)\)", entry).groups()
+    for form in (re.sub(r"\[.*\]", "", parameters), re.sub(r"[\[\]]", "", parameters)):
+        yield signature(scope, name, [one.partition("=")[0].split()[-1] for one in form.split(",") if one])
+
+
+def listed_api():
+    """Yields the types and functions in the headings of docs/api.md, and in the first column of its tables.
+
+    A heading of one word names a class, and the functions under it are its members. Under any other heading, the
+    functions are free functions.
+    """
+    for section in api_page.read_text(encoding="utf-8").split("\n## ")[1:]:
+        heading = section.splitlines()[0]
+        scope = heading + "::" if heading.isidentifier() else ""
+        if scope:
+            yield heading
+        first_column = " ".join(re.findall(r"^\|([^|]*)", section, flags=re.MULTILINE))
+        for entry in re.findall("`([^`]*)`", first_column):
+            if entry.endswith(")"):
+                yield from listed_overloads(scope, entry)
+            else:
+                yield scope + entry
+
+
 def has_comment(element):
     return bool(text_of(element, "briefdescription", "detaileddescription"))
 
@@ -107,6 +167,9 @@ complaints += [f"public, but in no test: {name}" for name in sorted(ordinary) if
 complaints += [f"other members than programs rely on: {one}" for one in aggregates() if one not in " ".join(AGGREGATES.split())]
 complaints += [f"in a test, but not in the reference: {name}"
                for name in sorted(set(re.findall(r"\bredis_lock::(?!detail\b)(\w+)", code)) - set(map(last_word, names)))]
+declared, listed = set(declared_api()) - INHERITED, set(listed_api())
+complaints += [f"public, but not in its section of docs/api.md: {name}" for name in sorted(declared - listed)]
+complaints += [f"in docs/api.md, but not in the headers: {name}" for name in sorted(listed - declared)]
 print(*complaints, sep="\n", end="\n" if complaints else "")
 print(f"{len(names)} public names ({len(found)} with overloads), {sum(has for _, has in found)} of these with a comment")
 sys.exit(bool(complaints))
