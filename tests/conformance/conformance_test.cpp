@@ -119,7 +119,7 @@ ON_EACH_MUTEX("a timed lock is never early") {
   fixture.get().unlock();
 }
 
-ON_EACH_MUTEX("a time that is over tries once") {
+ON_EACH_MUTEX("a timed lock tries once if its time has elapsed") {
   TestType fixture;
   const auto all = [&] {
     auto& mutex = fixture.get();
@@ -196,7 +196,7 @@ ON_EACH_MUTEX("std::lock takes all, in whatever order others do") {
   CHECK((is_free(first) && is_free(second)));
 }
 
-ON_EACH_MUTEX("only one holds it") {
+ON_EACH_MUTEX("only one thread holds the mutex at a time") {
   TestType fixture;
   Inside inside{1};
   in_threads(6, [&](int i) {

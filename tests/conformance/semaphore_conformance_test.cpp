@@ -57,7 +57,7 @@ ON_EACH_SEMAPHORE("a semaphore has as many permits as it says") {
   }
 }
 
-ON_EACH_SEMAPHORE("each release lets one in") {
+ON_EACH_SEMAPHORE("each release admits one waiter") {
   TestType fixture;
   take_all(fixture);
   std::atomic<int> inside{0};
@@ -96,7 +96,7 @@ ON_EACH_SEMAPHORE("any thread may release") {
   CHECK(fixture.user(permits).try_acquire());
 }
 
-ON_EACH_SEMAPHORE("never more are inside than permits") {
+ON_EACH_SEMAPHORE("holders never outnumber the permits") {
   TestType fixture;
   Inside inside{permits};
   in_threads(6, [&](int i) {

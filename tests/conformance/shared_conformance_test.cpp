@@ -58,7 +58,7 @@ ON_EACH_READ_MUTEX("std::shared_lock reads for its scope") {
   CHECK(is_free(fixture));
 }
 
-ON_EACH_READ_MUTEX("writers are alone and readers are not") {
+ON_EACH_READ_MUTEX("a writer excludes readers and other writers") {
   TestType fixture;
   std::atomic<int> reading{0}, writing{0}, overlaps{0};
   in_threads(5, [&](int i) {

@@ -510,7 +510,7 @@ TEST_P(ManyCyclesOfAQuorumLock, NeedNoMoreMemoryOrConnections) {
   expect_no_growth_of("quorum", QuorumLock{clients, "name", {}});
 }
 
-TEST(Allocations, OfOneCycleAreFew) {
+TEST(Allocations, PerLockAndUnlockStayWithinTheirLimit) {
   const RedisServer server;
   const Client client{server.uri()};
   const std::vector<std::pair<Options, double>> most{

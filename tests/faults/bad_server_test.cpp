@@ -61,7 +61,7 @@ using Peer = ::testing::TestWithParam<Nonsense>;
 INSTANTIATE_TEST_SUITE_P(, Peer, ::testing::ValuesIn(all_nonsense),
                          ::testing::PrintToStringParamName());
 
-TEST_P(Peer, ThatTalksNonsenseIsAClearError) {
+TEST_P(Peer, ThatSendsInvalidRepliesCausesAClearError) {
   FakeServer peer{FakeServer::always(GetParam().bytes)};
   const bool times_out = GetParam().codes.back() == errc::timed_out;
   const auto uri =

@@ -78,7 +78,7 @@ TEST_P(CallbacksDuringOutage, NoneRunsAfterTheLastClientIsDestroyed) {
 }
 
 /// The only owner of a service that has a lock and the client is a callback of another lock.
-TEST_P(CallbacksDuringOutage, ACallbackMayHoldWhatWaits) {
+TEST_P(CallbacksDuringOutage, ACallbackMayOwnAnotherLockThatIsWaiting) {
   struct Service {
     Service(std::vector<Client> its_clients, std::atomic<bool>& its_end)
         : clients(std::move(its_clients)),
@@ -116,7 +116,7 @@ TEST_P(CallbacksDuringOutage, ACallbackMayHoldWhatWaits) {
   }
 }
 
-TEST_P(CallbacksDuringOutage, AnExceptionThatEndsTheLockIsNotItsError) {
+TEST_P(CallbacksDuringOutage, StackUnwindingCancelsAWaitWithoutAnError) {
   servers.block();
   SyncLog<redis_lock::EndedWait::Kind> ends;
   SyncLog<std::error_code> errors;

@@ -57,7 +57,7 @@ TEST_F(Claims, GiveAnAsynchronousWaiterItsFullLease) {
   EXPECT_EQ(client.stats().renewed, 0U);
 }
 
-TEST_F(Claims, ThatExpireAreNoError) {
+TEST_F(Claims, ThatExpireDoNotFailTheWait) {
   servers.block();
   Child waiter{[&] {
     Lock{server.uri(), name}.lock();

@@ -110,7 +110,7 @@ TEST_F(OnCluster, KeysThatBelongTogetherAreOnOneMaster) {
   }
 }
 
-TEST_F(OnCluster, LocksAreListedAndResetManyAtARoundTrip) {
+TEST_F(OnCluster, LocksAreListedAndResetInBatches) {
   const auto options = apart();
   const auto foreign = options.key_prefix + "without a hash tag";
   ASSERT_EQ(fleet().redis(foreign).string("SET", foreign, "x"), "OK");
@@ -413,7 +413,7 @@ TEST_F(MovingSlot, HalfMovedDoesNotEndTheWaitForAScript) {
 }
 
 /// The source lets no script write a key that is gone, even if that script has deleted it.
-TEST_F(MovingSlot, HalfMovedKeepsTheOnlyHolderOfASet) {
+TEST_F(MovingSlot, HalfMovedLetsTheOnlyPermitBeExtended) {
   Semaphore permit{client, name, 2};
   permit.lock();
   begin();
@@ -436,7 +436,7 @@ TEST_F(MovingSlot, HalfMovedKeepsAKeyForMinHold) {
   EXPECT_EQ(redis_lock::holders(client, name, redis_lock::LockKind::permit).size(), 1U);
 }
 
-TEST_F(MovingSlot, HalfMovedHasReplicasWhereTheLockIs) {
+TEST_F(MovingSlot, HalfMovedWaitsForTheReplicasOfTheTarget) {
   begin();
   for (const auto expire : {milliseconds{30s}, redis_lock::no_expiry}) {
     auto options = leased_for(expire);

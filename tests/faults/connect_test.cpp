@@ -249,7 +249,7 @@ TEST_F(AddressesOfAName, WithoutARouteAreNotBlamed) {
   EXPECT_TRUE(lock.try_lock());
 }
 
-TEST_F(AddressesOfAName, ThatAnswerLateHaveTheWholeTime) {
+TEST_F(AddressesOfAName, ThatAcceptLateGetTheFullConnectTimeout) {
   BusyServer busy{Transport::tcp};
   const auto port = busy.endpoint().port;
   const FullListener second{"127.0.0.2", port}, third{"127.0.0.3", port}, fourth{"127.0.0.4", port};
@@ -275,7 +275,7 @@ TEST(UnixSocketWithAFullQueue, IsTriedUntilItHasRoom) {
 /// A resolver that does not answer.
 using HangingResolver = NamedServer;
 
-TEST_F(HangingResolver, GetsNoNumberOfAClosedStream) {
+TEST_F(HangingResolver, CannotReuseTheDescriptorOfAClosedStandardStream) {
   Child child{[&] {
     for (int stream = 0; stream < 3; ++stream) ::close(stream);
     names().hang();

@@ -105,7 +105,7 @@ TEST_P(RoleDoubt, InAReleaseIsSuccess) {
   }
 }
 
-TEST_P(RoleDoubt, InAReleaseNeverEndsTheNext) {
+TEST_P(RoleDoubt, InAReleaseNeverFreesTheNextHoldersLock) {
   LockActor user{role, uri, name, leased_for(600s)};
   LockActor next{role, servers.clients(), name, leased_for(600s)};
   user.acquire();

@@ -238,7 +238,7 @@ INSTANTIATE_TEST_SUITE_P(, ProcessExitAmongThreads,
                          ::testing::Values(Use::waits, Use::waits_by_its_own,
                                            Use::waits_without_a_thread));
 
-TEST_F(ProcessExit, GivesNoLockAwayIfNoThreadHasEverBlocked) {
+TEST_F(ProcessExit, LeavesNoLockHeldIfAllWaitsWereAsynchronous) {
   Child child{[&]() -> int {
 #ifdef REDIS_LOCK_TEST_WITH_ASAN
     is_forked = true;

@@ -248,7 +248,7 @@ TEST_F(QueuedLock, IsAcquiredAlthoughTheWakeUpAfterACrashIsLost) {
   EXPECT_TRUE(lock.try_lock_for(patience));
 }
 
-TEST_F(QueuedLock, OnTheSystemClockEndsLikeAnyOther) {
+TEST_F(QueuedLock, WithASystemClockDeadlineDistinguishesBusyFromUnreachable) {
   const auto in = [](milliseconds time) { return std::chrono::system_clock::now() + time; };
   servers.block();
   Lock lock{server.uri(), name};
@@ -313,7 +313,7 @@ TEST(QueuedPermit, ProbeReportsWhetherItHasSignalledAllFreePermits) {
 }
 
 /// The signal is meant for a reader whose BLPOP is still on its way.
-TEST(TryingWriter, ThatReadersRefusePassesOnTheSignalThatItTook) {
+TEST(TryingWriter, PassesOnItsSignalIfReadersHoldTheLock) {
   RoleServers servers{Role::writer, "name"};
   const auto options = with(&Options::signal_expire, 600s, leased_for(600s));
   LockActor writer{Role::writer, servers.clients(), "name", options};

@@ -74,7 +74,7 @@ TEST_F(NamedHolder, WaitsForNoEarlierRelease) {
   EXPECT_TRUE(lock.try_lock_for(100ms));
 }
 
-TEST_F(NamedHolder, KeepsNothingThroughAnExtensionAfterItsRelease) {
+TEST_F(NamedHolder, DoesNotProlongAMinHoldByALateExtension) {
   const auto extend = [](auto& lock) { lock.extend(); };
   const auto options = with(&Options::min_hold, 200ms, named);
   const auto expect_freed = [&](auto&& lock) {
@@ -88,7 +88,7 @@ TEST_F(NamedHolder, KeepsNothingThroughAnExtensionAfterItsRelease) {
   expect_freed(Semaphore{Client{uri}, name, 1, options});
 }
 
-TEST_F(NamedHolder, HasLostNothingIfAnOperationCrossesItsRelease) {
+TEST_F(NamedHolder, ReportsNoLossIfAnOperationRacesWithItsRelease) {
   RecordedErrors losses;
   Lock lock{client, name, losses.lost_from(named)};
   EXPECT_EQ(cross_unlock(lock, "EVALSHA", [](Lock& held) { held.extend(); }), errc::not_owned);
@@ -99,7 +99,7 @@ TEST_F(NamedHolder, HasLostNothingIfAnOperationCrossesItsRelease) {
   EXPECT_EQ(losses.count(), 0U);
 }
 
-TEST_F(NamedHolder, IsShownAndFreedByItsText) {
+TEST_F(NamedHolder, IsListedAndResetByItsConfiguredId) {
   const auto shows = [this](redis_lock::LockKind kind) {
     std::vector<std::string> owners;
     for (const auto& each : holders(client, name, kind)) owners.push_back(each.owner);
@@ -142,7 +142,7 @@ TEST_F(NamedHolder, IsShownAndFreedByItsText) {
 }
 
 /// A QuorumLock is released without a thread, and locked again before the release has reached a node.
-TEST(NamedQuorum, KeepsWhatItLocksAfterItsRelease) {
+TEST(NamedQuorum, LateReleaseDoesNotFreeTheNextAcquisition) {
   RoleServers servers{Role::quorum};
   Proxies proxies{servers};
   QuorumLock lock{proxies.clients(), "name", named};

@@ -44,7 +44,7 @@ class DistantDiscoveryServers : public ::testing::Test {
   std::deque<FakeServer> discovery_servers_;
 };
 
-TEST_F(DistantDiscoveryServers, HaveTheirFullTime) {
+TEST_F(DistantDiscoveryServers, EachGetTheFullTimeout) {
   add("+\r\n");  // far from an answer, and delays no others
   for (int i = 0; i < 4; ++i) add();
   const auto all = ":pw@" + addresses();
@@ -92,7 +92,7 @@ TEST_F(Sentinels, ThatNameTwoMastersDoNotSplitAClient) {
   for (int i = 0; i < 4; ++i) EXPECT_FALSE(waiter.try_lock());
 }
 
-TEST_F(Sentinels, AreBelievedWhereServersLackRole) {
+TEST_F(Sentinels, AreTrustedIfTheMasterLacksTheRoleCommand) {
   const RedisServer master{Transport::tcp, {"--rename-command", "ROLE", ""}};
   const FakeServer sentinel{names(master)};
   Lock lock{uri(sentinel, sentinel), "name", leased_for(60s)};

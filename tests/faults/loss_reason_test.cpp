@@ -150,7 +150,7 @@ TEST_P(LossReasons, IsGoneIfItsKeyIsDeleted) {
 class TakenNames : public LossReasons {};
 INSTANTIATE_TEST_SUITE_P(, TakenNames, ValuesIn({Role::lock, Role::quorum, Role::writer}), by_role);
 
-TEST_P(TakenNames, AreLostAsTaken) {
+TEST_P(TakenNames, ReportTheLossReasonTaken) {
   LockActor user{role, clients, name, reported(renewed_for(lease))};
   user.acquire();
   servers.command("SET", servers.key(), "somebody");
@@ -171,7 +171,7 @@ TEST_P(LossReasons, IsExpiredWithoutRenewal) {
   expect_lost(user, LossReason::expired, "its lease ended");
 }
 
-TEST_P(LossReasons, OfUnwatchedNamesIsFoundByTheRelease) {
+TEST_P(LossReasons, IsFoundByTheReleaseIfTheLockIsNotWatched) {
   LockActor user{role, clients, name,
                  with(&Options::on_error, complaints.on_error(), leased_for(60s))};
   user.acquire();

@@ -35,7 +35,7 @@ class RoleProcess : public OnEachRole {
 INSTANTIATE_TEST_SUITE_P(, RoleProcess, ValuesIn(all_roles), by_role);
 
 /// The server grants the name to a waiter that is stopped, and goes on when that lease is over.
-TEST_P(RoleProcess, PausedWaiterClaimsNothingOfAnother) {
+TEST_P(RoleProcess, PausedWaiterKeepsWaitingIfItsGrantHasExpired) {
   servers.block();
   auto child = holder(leased_for(600ms), [this](LockActor& user) {
     // What is still its own after a look at the server was so at that look.

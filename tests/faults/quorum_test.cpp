@@ -68,7 +68,7 @@ INSTANTIATE_TEST_SUITE_P(, QuorumRepair,
                          ::testing::Combine(Values<std::size_t, std::size_t>(3, 5),
                                             Values(0, 10, 100)));
 
-TEST_P(QuorumRepair, AndARenewalLetAnyMinorityFail) {
+TEST_P(QuorumRepair, LetsTheLockSurviveTheFailureOfEachMinorityInTurn) {
   const auto size = nodes.size();
   Proxies distant{nodes};
   int place = 0;
@@ -138,7 +138,7 @@ TEST_F(QuorumFault, OneThreadMayExtendWhileAnotherUnlocks) {
   other.join();
 }
 
-TEST_F(QuorumFault, OfPersistedEmptiedAndFrozenNodesEndsTheMajority) {
+TEST_F(QuorumFault, LockIsLostWithOnePersistedOneFlushedAndOneFrozenNode) {
   QuorumLock first{clients, name, renewed_for(600ms)}, second{clients, name, leased_for(60s)};
   ASSERT_TRUE(nodes.lock_on_all(first, key));
   nodes.server(2).pause();  // first, or a renewal could make the emptied node count again
@@ -235,7 +235,7 @@ TEST_F(QuorumFault, ThatRunsAnAttemptAfterItsReleaseIsFreedSoon) {
   EXPECT_TRUE(eventually([&] { return nodes.values(key) == std::vector<std::string>(3); }));
 }
 
-TEST_F(QuorumFault, OfOneServerUnderSeveralNamesIsNamed) {
+TEST_F(QuorumFault, OneServerUnderSeveralAddressesIsReported) {
   Proxy second{nodes.server(0).endpoint()}, third{nodes.server(0).endpoint()};
   QuorumLock lock{{nodes.server(0).uri(), second.uri(), third.uri()}, name, leased_for(60s)};
   const auto message = message_of([&] { return lock.lock(), 0; });
@@ -310,7 +310,7 @@ TEST_F(QuorumFarNode, ThatConnectsLateJoinsTheLock) {
   EXPECT_TRUE(eventually([&] { return !nodes.redis(2).exists(key); }));
 }
 
-TEST_F(QuorumFarNode, KeepsTheLockWithOneOther) {
+TEST_F(QuorumFarNode, FormsAMajorityWithOneNearbyNode) {
   QuorumLock lock{one_far, name, renewed_for(2s)};
   ASSERT_TRUE(nodes.hold_on_all(lock));
   move_away(50ms);
@@ -462,7 +462,7 @@ TEST_F(QuorumNodeStatus, KeepsARefusalOfScriptsAfterARead) {
   })) << lock.nodes()[1].reason;
 }
 
-TEST_F(QuorumNodeStatus, QuotesOneThatRefusesWhatItIsAsked) {
+TEST_F(QuorumNodeStatus, QuotesTheErrorReplyOfANode) {
   nodes.command("ACL", "SETUSER", "user", "reset", "on", ">word", "~*", "+@all");
   for (std::size_t i = 0; i < nodes.size(); ++i) clients[i] = nodes.server(i).uri_as("user:word");
   struct Case {

@@ -219,7 +219,7 @@ TEST_F(QuorumConnections, ThatBrokeUnnoticedAreReplaced) {
   EXPECT_TRUE(lock.locked());
 }
 
-TEST_F(QuorumConnections, ThatAreSetAsideKeepNoRelease) {
+TEST_F(QuorumConnections, ThatBecomeUnresponsiveDoNotLoseAPendingRelease) {
   QuorumLock lock{proxies.clients("connect_timeout=2s&command_timeout=2s&retry_for=20s"), name,
                   leased_for(600s)};
   ASSERT_TRUE(nodes.hold_on_all(lock));

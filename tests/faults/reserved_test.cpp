@@ -79,7 +79,7 @@ TEST_F(ReservedConnection, IsNotTakenByWaitsAtTheDescriptorLimit) {
 }
 #endif
 
-TEST_F(ReservedConnection, AndOneMoreServeAllHeldLocks) {
+TEST_F(ReservedConnection, TwoConnectionsServeHundredsOfHeldLocks) {
   const Client client{server.uri("command_timeout=5s")};
   allow_connections(2);
   std::deque<Lock> locks;

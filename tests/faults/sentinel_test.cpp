@@ -130,7 +130,7 @@ class MasterOfSentinels : public OnSentinels, public ::testing::WithParamInterfa
 INSTANTIATE_TEST_SUITE_P(, MasterOfSentinels, Values(Harm::kill, Harm::freeze),
                          ::testing::PrintToStringParamName());
 
-TEST_P(MasterOfSentinels, CostsNobodyALockThatWasReplicated) {
+TEST_P(MasterOfSentinels, ThatFailsLosesNoReplicatedLock) {
   Bystanders all{fleet().uri(patient), name, present_master};
   const Client idle_client{fleet().uri(patient)};
   ASSERT_TRUE((Lock{idle_client, unique_name()}.try_lock()));

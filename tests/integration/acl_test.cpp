@@ -313,7 +313,7 @@ TEST_F(Rights, OfAClusterAreNeededToFindServers) {
 }
 
 /// The server knows the new password before the program does, and has closed all connections.
-TEST_F(Rights, WithAPasswordThatIsReplacedStay) {
+TEST_F(Rights, LocksSurviveAPasswordRotation) {
   allow(redis, rights::locks);
   std::atomic<bool> is_replaced{false};
   std::atomic<int> late_reads{0};
@@ -335,7 +335,7 @@ TEST_F(Rights, WithAPasswordThatIsReplacedStay) {
 }
 
 /// Such as a token from a service that is slow, and from a file that is just being written.
-TEST_F(Rights, AreWaitedForAsLongAsCredentialsTake) {
+TEST_F(Rights, CredentialsMayTakeLongerThanTheConnectTimeout) {
   allow(redis, rights::locks);
   for (const bool is_cluster : {false, true}) {
     const RedisServer member{

@@ -176,7 +176,7 @@ void expect_future_of(L&& lock) {
   EXPECT_FALSE(async_lock_for(lock, 1ms, asio::use_future).get().owns_lock());
 }
 
-TEST_F(AsioLock, IsAFutureAsItsSiblingsAre) {
+TEST_F(AsioLock, OfEachClassCanBeAcquiredThroughAFuture) {
   expect_future_of(*lock);
   expect_future_of(redis_lock::Semaphore{client, name, 1});
   expect_future_of(redis_lock::SharedLock{client, name});
@@ -400,7 +400,7 @@ TEST_F(AsioLock, EndsWithItsContextInAForkedChild) {
 }
 
 /// Whoever ends the wait, and whoever destroys the lock, when both do it at once: neither uses what is gone.
-TEST_F(AsioLock, EndsWithItsContextAndItsObjectAtOnce) {
+TEST_F(AsioLock, MayBeDestroyedWhileAnotherThreadEndsItsWait) {
   for (int round = 0; round < 300; ++round) {
     auto own = std::make_unique<asio::io_context>();
     asio::cancellation_signal stop;

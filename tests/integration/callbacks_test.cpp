@@ -195,7 +195,7 @@ TEST_F(CallbackLifetime, OverABorrowedContextMayEndTheLockThatIsToBeLockedAgain)
 }
 
 /// Leases are so short that they are over before their grant is reported, now and then.
-TEST_F(CallbackLifetime, HasOneEndForEachAcquisition) {
+TEST_F(CallbackLifetime, EachAcquisitionEndsWithOneEvent) {
   SyncLog<std::string> ended;
   auto options = renewed_for(4ms);
   options.on_event = [&](const Event& event) {

@@ -82,7 +82,7 @@ TEST(ClientKey, NeitherAddsNorChangesAHashTag) {
   EXPECT_EQ(client.key("stock"), "prod:stock");
 }
 
-TEST(ClientKey, FollowsTheHandle) {
+TEST(ClientKey, UsesTheRightNamespaceAfterAMove) {
   Client first{"redis://127.0.0.1:1?namespace=prod"};  // never connects
   const Client second = std::move(first);
   first = Client{"redis://127.0.0.1:1?namespace=staging"};
@@ -181,7 +181,7 @@ TEST(PlainClientOfATlsPort, GetsAHintToUseRediss) {
               HasSubstr("(if it expects TLS on this port, use rediss://)"));
 }
 
-TEST(PlainClientOfATlsPort, IsNotSuspectedIfTheServerHasReplied) {
+TEST(PlainClientOfATlsPort, GetsNoTlsHintIfTheServerHasReplied) {
   Endpoint at;
   at.port = 0;
   const auto listener = listen_at(at);

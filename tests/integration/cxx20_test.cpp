@@ -71,7 +71,7 @@ TEST_P(StoppableHolder, IsStoppedOrGrantedWhenBothRace) {
 
 using LockStoppable = OnRedis;
 
-TEST_F(LockStoppable, StoppedWhileReplicasAreWaitedForTakesNothing) {
+TEST_F(LockStoppable, StopDuringTheWaitForReplicasLeavesNoLockHeld) {
   auto options = Options::without_renewal();
   options.replicas = {1, soon};  // there is none
   Lock lock{client, name, options};
@@ -97,7 +97,7 @@ TEST_F(LockStoppable, CountsNoReconnect) {
   EXPECT_EQ(client.stats().reconnects, 0U);
 }
 
-TEST_F(LockStoppable, OverABorrowedContext) {
+TEST_F(LockStoppable, StopLeavesABorrowedContextUsable) {
   held_by_somebody();
   const auto context = connect_to_lend(redis_lock::Endpoint::parse(test_uri()));
   Lock lock{context.get(), name};

@@ -48,7 +48,7 @@ TEST_F(DeferredUnlock, IsNotLostWhenTheProcessExits) {
   EXPECT_TRUE(eventually([this] { return !redis.exists(key); }));
 }
 
-TEST_F(DeferredUnlock, IsNotLostAfterOneWithAnotherScript) {
+TEST_F(DeferredUnlock, IsNotLostAfterAReleaseThatUsedAnotherScript) {
   const RedisServer server;  // knows no script
   Child child{[&] {
     const auto& own = *new Client{server.uri()};
@@ -117,7 +117,7 @@ class DeferredUnlockTurn : public OnRedis {
   }
 };
 
-TEST_F(DeferredUnlockTurn, GoesToTheWaiterWhateverTheAttempt) {
+TEST_F(DeferredUnlockTurn, GoesToTheWaiterWithEachKindOfLock) {
   for (const auto& options : {deferred(), deferred(with(&Options::fencing, true)),
                               deferred(leased_for(redis_lock::no_expiry))})
     expect_next_in_turn(Lock{client, name, options}, Lock{test_uri(), name});

@@ -84,7 +84,7 @@ TEST_F(Fencing, FenceHasNoExpiryAndOutlivesReset) {
   EXPECT_EQ(lock.fencing_token(), 1U);
 }
 
-TEST_F(Fencing, FenceThatIsNoNumberFailsAndTakesNothing) {
+TEST_F(Fencing, CounterThatCannotBeIncrementedFailsTheAcquisition) {
   Lock lock{client, name, fenced()};
   for (const auto* useless : {"text", "9223372036854775807"}) {
     redis.command("SET", fence, useless);
@@ -207,7 +207,7 @@ TEST_F(Guarded, OnceKeepsDataThatItsScriptWritesUnderTheResultKey) {
   EXPECT_EQ(lock.guarded_once(data, 1h, "return 7", {data}).integer, 7) << "only a write conflicts";
 }
 
-TEST_F(Guarded, AfterTheLeaseIsLostWithoutAskingRedis) {
+TEST_F(Guarded, WriteIsRefusedOnceTheLeaseHasExpiredLocally) {
   Lock brief{client, name, leased_for(200ms)};
   brief.lock();
   redis.command("PERSIST", key);  // so that only the holder's own clock can tell

@@ -176,7 +176,7 @@ std::optional<Client>* ended_by_fork = nullptr;
   ::pthread_atfork(prepare, nullptr, nullptr);
 }
 
-TEST_F(AForkedChild, BeginsThoughAHandlerClosesAConnection) {
+TEST_F(AForkedChild, StartsAlthoughAForkHandlerClosesAConnection) {
   Child parent{[&] {
     std::optional<Client> own{test_uri()};
     (void)Lock{*own, name}.locked();

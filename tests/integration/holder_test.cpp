@@ -145,7 +145,7 @@ TEST_P(Holder, WhoseLeaseHasExpiredHarmsNoOther) {
   EXPECT_TRUE(eventually([&] { return clients.front().stats().lost == 2; }));
 }
 
-TEST_P(Holder, KilledWithItsProcessCostsItsLease) {
+TEST_P(Holder, ThatIsKilledLosesTheLockToAWaiter) {
   Child child{[this] {
     auto user = make_user(renewed_for(renewable_lease));
     user.acquire();

@@ -145,7 +145,7 @@ TEST_F(LeaderElection, ReportsEachTermOfANamedInstance) {
 
 using LeaderTerm = OfLeader;
 
-TEST_F(LeaderTerm, ReturnsDoNotSpinAndNumbersIncrease) {
+TEST_F(LeaderTerm, ShortTermsBackOffAndHaveIncreasingNumbers) {
   redis.command("SET", "lock-fence:" + name, "41");
   const Stopwatch watch;
   Leader leader{client, name, [&](auto, std::uint64_t term) { terms.add(term); }, reported()};
@@ -424,7 +424,7 @@ TEST_F(LeaderInAForkedChild, MayExitInItsFunction) {
   }
 }
 
-TEST_F(LeaderStop, MayBeTheEndOfTheLeaderInItsFunction) {
+TEST_F(LeaderStop, FunctionMayDestroyItsLeader) {
   std::unique_ptr<Leader> leader;
   std::promise<void> made;
   std::atomic<bool> returns{false};

@@ -88,7 +88,7 @@ TEST_F(LockErrors, OfUnlockGoToOnErrorWhichMayThrow) {
   EXPECT_THAT(codes, ElementsAre(errc::not_owned, errc::lease_lost));
 }
 
-TEST_F(LockErrors, AreNoneWhenAllIsWellOrBusy) {
+TEST_F(LockErrors, AreClearedOnSuccessAndIfTheLockIsBusy) {
   Lock lock{client, name}, other{client, name};
   auto error = make_error_code(errc::server_error);
   lock.lock(error);
@@ -193,7 +193,7 @@ TEST_F(LockTimed, WaitsOnWhenTheClockIsSetBack) {
   EXPECT_TRUE(waiting.get());
 }
 
-TEST_F(LockTaking, OfWhatIsLostKeepsNothingForMinHold) {
+TEST_F(LockTaking, UnlockOfALostLockDoesNotApplyMinHold) {
   Lock lock{client, name, with(&Options::min_hold, 60s, leased_for(10s))};
   lock.lock();
   redis.command("SET", key, "somebody", "PX", 5000);

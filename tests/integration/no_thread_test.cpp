@@ -90,7 +90,7 @@ TEST_F(WithoutThreads, AnAcquisitionThatNeedsOneFailsAndTakesNothing) {
   expect_no_thread(Lock{test_uri(), name, with(&Options::on_lost, watch, leased)});
 }
 
-TEST_F(WithoutThreads, OneThatNeedsNoneWorks) {
+TEST_F(WithoutThreads, ALockWithoutRenewalWorks) {
   for (const bool deferred : {false, true}) {
     auto options = with(&Options::deferred_unlock, deferred, leased);
     options.on_error = [](const Error& error) { ADD_FAILURE() << error.what(); };
@@ -127,7 +127,7 @@ TEST_F(WithoutThreads, ALossIsReportedByTheBackgroundThread) {
   EXPECT_TRUE(kept.owns_lock());
 }
 
-TEST_F(WithoutThreads, CallbacksOfAsyncLocksQueueForTheOneThatIsKept) {
+TEST_F(WithoutThreads, AsyncCallbacksQueueForTheOnlyCallbackThread) {
   held_by_somebody();
   Lock first{client, name + "-1"}, second{client, name + "-2"}, held{client, name};
   (void)acquired(first);  // from here on, there is one
@@ -221,7 +221,7 @@ TEST_F(OnRedis, PastLeadersLeaveNoExitHandlers) {
   EXPECT_EQ(exit_handlers, before);
 }
 
-TEST_F(WithoutThreads, AQuorumLockCannotConnectButRelease) {
+TEST_F(WithoutThreads, AQuorumLockCannotConnectButCanRelease) {
   QuorumServers nodes{3};
   expect_no_thread(QuorumLock{nodes.clients(), name});
   QuorumLock lock{nodes.clients(), name, leased};
@@ -250,7 +250,7 @@ TEST_F(OnRedis, WithoutDescriptorsRenewsWhatIsHeld) {
 
 using SlowThreadStart = OnRedis;
 
-TEST_F(SlowThreadStart, FindsTheLeaderComplete) {
+TEST_F(SlowThreadStart, LeaderIsUsableBeforeItsConstructorReturns) {
   std::atomic<bool> has_led{false};
   creator_waits_for = &has_led;
   const redis_lock::Leader leader{client, name, [&](const std::stop_token&, std::uint64_t) {

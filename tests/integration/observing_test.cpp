@@ -24,7 +24,7 @@ void expect_balanced(const Stats& stats) {
 
 using ClientStats = OnRedis;
 
-TEST(CountedTimes, AreTheSumAndTheGreatest) {
+TEST(CountedTimes, GiveTheTotalAndLongestWaitAndHold) {
   redis_lock::detail::Counters counters;
   for (const auto time : {10ms, 30ms, 0ms}) {
     counters.acquired(time, false);

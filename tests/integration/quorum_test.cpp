@@ -149,7 +149,7 @@ TEST_F(QuorumExtending, GivesANewLeaseOnEachNode) {
   EXPECT_THROW(lock.extend(redis_lock::no_expiry), std::invalid_argument);
 }
 
-TEST_F(QuorumExtending, ToAShorterLeaseCountsThoughNotExpirable) {
+TEST_F(QuorumExtending, AssumesTheShorterLeaseAfterANotExpirableError) {
   QuorumLock lock{clients, name, leased_for(60s)};
   ASSERT_TRUE(nodes.hold_on_all(lock));
   nodes.redis(0).command("PERSIST", key);
@@ -250,7 +250,7 @@ TEST_F(Replicated, LockReturnsWhenTheReplicasHaveIt) {
     EXPECT_EQ(replica(i).string("GET", "lock:x"), lock.id());
 }
 
-TEST_F(Replicated, TooFewAreTheSameErrorEverywhere) {
+TEST_F(Replicated, EachWayOfLockingReportsTooFewReplicas) {
   const auto impatient = acked_by(1, 20ms);  // there is no replica at all
   Lock lock{client, "x", impatient};
   EXPECT_EQ(error_of([&] { lock.lock(); }), errc::too_few_replicas);

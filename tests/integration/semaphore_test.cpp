@@ -152,7 +152,7 @@ TEST_P(Sharing, ACrashedHolderIsNotKeptByLiveOnes) {
   EXPECT_GE(server_time(redis), end);
 }
 
-TEST_P(Sharing, AShortLeaseCutsNoLongOne) {
+TEST_P(Sharing, AShortLeaseDoesNotShortenThatOfAnotherHolder) {
   auto patient = sharer(leased_for(10min)), hasty = sharer(leased_for(expiring_lease));
   patient.acquire();
   hasty.acquire();

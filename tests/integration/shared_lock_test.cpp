@@ -37,7 +37,7 @@ TEST_F(SharedLocking, UnlockWithoutHoldingIsNotOwned) {
   EXPECT_EQ(reported, std::vector(4, make_error_code(errc::not_owned)));
 }
 
-TEST_F(SharedLocking, ThrowIfLostIsAboutWhatTheThreadHas) {
+TEST_F(SharedLocking, ThrowIfLostChecksTheLockOfTheCallingThread) {
   SharedLock used{client, name, leased_for(500ms)};
   const auto reported = [&] { return error_of([&] { used.throw_if_lost(); }); };
   used.lock_shared();
@@ -153,7 +153,7 @@ TEST_F(SharedOrder, ReadersEnterTogetherAfterAWriter) {
   releases.join();
 }
 
-TEST_F(SharedOrder, AWaitingWriterLearnsTheFirstEnd) {
+TEST_F(SharedOrder, AWaitingWriterLearnsWhenTheFirstReadLockExpires) {
   const auto& close_gate = redis_lock::detail::write_lock_script;
   SharedLock live{client, name, leased_for(60s)};
   live.lock_shared();
@@ -197,7 +197,7 @@ TEST_F(SharedLease, AWaitingWriterKeepsItsGateClosed) {
   writes.get();
 }
 
-TEST_F(SharedLease, CallbacksMayAskWhileTheLockEnds) {
+TEST_F(SharedLease, CallbacksMayQueryTheLockDuringItsDestruction) {
   for (const bool reads : {true, false}) {
     std::atomic<bool> is_inside{false}, is_ending{false}, has_asked{false};
     std::optional<SharedLock> ending;
@@ -218,7 +218,7 @@ TEST_F(SharedLease, CallbacksMayAskWhileTheLockEnds) {
   }
 }
 
-TEST_F(SharedLease, EndsWithTheLockAlthoughACallbackReleases) {
+TEST_F(SharedLease, DestructorReleasesAllReadLocksAlthoughACallbackUnlocks) {
   Options options;
   SharedLock* all = nullptr;
   options.on_event = [&](const Event& event) {

@@ -15,7 +15,7 @@ class TlsServer : public OverTls {
   }
 };
 
-TEST_F(TlsServer, WithACertificateOfTheAuthorityIsTaken) {
+TEST_F(TlsServer, WithATrustedCertificateIsAccepted) {
   expect_to_work(endpoint());
   expect_to_work("rediss://localhost:" + std::to_string(server.endpoint().port) +
                  "?ca_file=" + authority.ca_file());
@@ -89,7 +89,7 @@ TEST(HostName, HasNoFinalDotInACertificate) {
   EXPECT_EQ(redis_lock::detail::without_final_dot("redis.example"), "redis.example");
 }
 
-TEST_F(TlsServer, AtAnAddressNeedsItAsAnAddress) {
+TEST_F(TlsServer, IsRefusedIfItsCertificateListsItsIpAddressAsADnsName) {
   const auto other = showing(authority.issue("DNS:127.0.0.1,DNS:localhost"));
   EXPECT_THAT(refusal(endpoint_of(other)), HasSubstr("IP address mismatch"));
 }
@@ -106,7 +106,7 @@ TEST_F(TlsServer, MayBeAtAnIpv6Address) {
   expect_to_work(asked);
 }
 
-TEST_F(TlsServer, OfWhateverCertificateIsTakenIfInsecure) {
+TEST_F(TlsServer, WithAnyCertificateIsAcceptedIfInsecure) {
   Authority stranger{"a stranger"};
   const auto other = showing(stranger.issue("DNS:redis.example", -1h));
   auto endpoint = other.endpoint();
@@ -130,7 +130,7 @@ class TlsClient : public OverTls {
   const RedisServer demanding{Transport::tls, shows(own, authority, "yes")};
 };
 
-TEST_F(TlsClient, WithACertificateOfTheAuthorityOnlyIsTaken) {
+TEST_F(TlsClient, IsAcceptedOnlyWithATrustedCertificate) {
   expect_to_work(shown(clients_own, demanding));
   expect_to_work(demanding.uri("ca_file=" + authority.ca_file() + "&cert_file=" +
                                clients_own.cert_file + "&key_file=" + clients_own.key_file));

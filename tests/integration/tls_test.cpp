@@ -22,7 +22,7 @@ class TlsFleet : public OverTls {
   const RedisServer third{Transport::tls, shows(own, authority)};
 };
 
-TEST_F(OverTls, AClusterIsReachedAndAsked) {
+TEST_F(OverTls, AClusterIsDiscoveredAndItsCertificateIsChecked) {
   auto arguments = shows(own, authority);
   arguments.insert(arguments.end(), {"--cluster-enabled", "yes", "--tls-cluster", "yes"});
   const RedisServer alone{Transport::tls, arguments};
@@ -184,7 +184,7 @@ TEST_F(TlsMismatch, AServerSendingSingleBytesTimesOut) {
   dribbling.join();
 }
 
-TEST_F(TlsMismatch, AnythingElseIsReportedImmediately) {
+TEST_F(TlsMismatch, AReplyThatIsNotTlsIsReportedImmediately) {
   for (const auto* noise : {"HTTP/1.1 400 Bad Request\r\n\r\n", "-ERR what?\r\n"}) {
     const FakeServer other{FakeServer::always(noise)};
     EXPECT_NE(complaint_about(other.endpoint()), "") << noise;
@@ -237,7 +237,7 @@ TEST_F(TlsLock, IsRenewedAfterItsConnectionsWereCut) {
   EXPECT_TRUE(lock.owns_lock());
 }
 
-TEST_F(TlsLock, IsReleasedLaterIfItMayBe) {
+TEST_F(TlsLock, DeferredUnlocksReuseTheirConnection) {
   auto options = with(&Options::deferred_unlock, true);
   options.on_error = [](const Error& error) { ADD_FAILURE() << error.what(); };
   const auto before = redis.info("total_connections_received");

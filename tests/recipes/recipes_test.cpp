@@ -463,7 +463,7 @@ TEST_F(Recipes, TokenIsRefreshedOnlyNearTheEndOfItsLifetime) {
   }
 }
 
-TEST_F(Recipes, ReadersShowNoHalves) {
+TEST_F(Recipes, ReadersSeeNoPartialUpdate) {
   expect_no_damage_but_without(
       {"check", "script"}, {"shared", "", "SELECT DISTINCT articles = prices FROM shown", "1;"});
 }

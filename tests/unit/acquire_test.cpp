@@ -120,7 +120,7 @@ TEST_F(LateGrant, ExactlyAtItsLeaseEndIsReleased) {
   EXPECT_EQ(redis.count(release_script), 1U);
 }
 
-TEST_F(LateGrant, IsALateConfirmationToo) {
+TEST_F(LateGrant, IsReleasedIfItsConfirmationArrivesAfterTheLease) {
   redis.hold_for(700ms);
   redis.meanwhile = [&](const Exchange& exchange) {
     if (exchange.calls(extend_script)) {
@@ -176,7 +176,7 @@ TEST_F(Confirmation, IsNotNeededWithTwoThirdsLeft) {
   EXPECT_EQ(redis.count(extend_script), 0U);
 }
 
-TEST_F(Confirmation, IsOneExtendWithLessThanThatLeft) {
+TEST_F(Confirmation, TakesOneExtensionWithLessThanTwoThirdsLeft) {
   redis.there = 10ms;
   redis.back = 20ms;
   redis.hold_for(311ms);

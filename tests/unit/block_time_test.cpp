@@ -179,7 +179,7 @@ TEST_F(WholeSeconds, LoseNoGrantToTheRefusedFraction) {
   EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000"));
 }
 
-TEST_F(WholeSeconds, AreRoundedDownAndTheRestIsPauses) {
+TEST_F(WholeSeconds, AreRoundedDownAndTheRemainderIsPolled) {
   redis.hold("somebody", 1h);
   EXPECT_FALSE(acquire(30s, start + 2320ms));
   EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("2.320", "2"));
@@ -192,7 +192,7 @@ TEST_F(WholeSeconds, AreRoundedDownAndTheRestIsPauses) {
       << "tried for after each pause without blocking";
 }
 
-TEST_F(WholeSeconds, OverrunADeadlineNoLongerThanTheServer) {
+TEST_F(WholeSeconds, OverrunADeadlineOnlyByTheDelayOfTheServer) {
   redis.hold("somebody", 1h);
   redis.blocks_longer = 500ms;
   EXPECT_FALSE(acquire(30s, start + 4s));
@@ -202,7 +202,7 @@ TEST_F(WholeSeconds, OverrunADeadlineNoLongerThanTheServer) {
   EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "3", "1"));
 }
 
-TEST_F(WholeSeconds, ThatAreRefusedTooAreAFault) {
+TEST_F(WholeSeconds, FailTheAcquisitionIfTheServerRefusesThemToo) {
   redis.hold("somebody", 30s);
   redis.capabilities().blpop_needs_whole_seconds = true;
   redis.instead = [](const Exchange& exchange) -> std::optional<Replies> {

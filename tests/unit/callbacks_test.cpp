@@ -46,7 +46,7 @@ class CallbackThreads : public ::testing::Test {
   const std::shared_ptr<ThreadPool> callbacks = std::make_shared<ThreadPool>();
 };
 
-TEST_F(CallbackThreads, AreAsManyAsCallbacksAtWork) {
+TEST_F(CallbackThreads, AreStartedForEachBlockedCallback) {
   constexpr int tasks = 150;
   const std::array<char, tasks> tags{};
   for (const auto& tag : tags) {

@@ -32,7 +32,7 @@ constexpr hours year{24 * 365};
 constexpr double infinity = std::numeric_limits<double>::infinity();
 constexpr double nan = std::numeric_limits<double>::quiet_NaN();
 
-TEST(After, AddsWhatFitsAndIsNeverEarly) {
+TEST(After, AddsAnyDurationAndRoundsUp) {
   using Picoseconds = duration<std::int64_t, std::pico>;
   using Samples = duration<std::int64_t, std::ratio<1, 44'100>>;
   EXPECT_EQ(after(origin, 2h) - origin, 2h);
@@ -54,7 +54,7 @@ TEST(After, OfZeroOrLessIsImmediate) {
   EXPECT_EQ(after(origin, duration<double>{nan}), origin);
 }
 
-TEST(After, OfTooMuchIsNever) {
+TEST(After, SaturatesInsteadOfOverflowing) {
   EXPECT_EQ(after(origin, nanoseconds::max()), never);
   EXPECT_EQ(after(origin, hours::max()), never);
   EXPECT_EQ(after(origin, duration<std::uint64_t>::max()), never);

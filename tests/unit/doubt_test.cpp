@@ -35,7 +35,7 @@ TEST_F(Doubt, EndsWithAFreshIdWhetherTheAttemptHasRunOrNot) {
   }
 }
 
-TEST_F(Doubt, OfAnAttemptThatRunsLaterHurtsNoOther) {
+TEST_F(Doubt, RetryNeitherAdoptsNorFreesTheLateGrantOfALostAttempt) {
   redis.hold("somebody", 30s);
   redis.lose_next_command = true;
   auto one = acquisition(30s, start + 4s);

@@ -141,7 +141,7 @@ TEST(Uri, TakesTheDatabaseAsAParameterWithEveryScheme) {
   }
 }
 
-TEST(Uri, IsReadWithoutWhatSurroundsIt) {
+TEST(Uri, IgnoresSurroundingWhiteSpaceAndQuotes) {
   for (const std::string around : {"%\r\n", " \t% \n", "\"%\"\r\n", " ' %' ",
                                    "\xef\xbb\xbf%\xc2\xa0", "\xe2\x80\x8b\"%\"\xe2\x80\x8b"}) {
     const auto wrapped = [&](const std::string& uri) {
@@ -516,7 +516,7 @@ TEST(Credentials, AreReadForEachConnection) {
   }
 }
 
-TEST(Credentials, ThatCannotBeReadAreNoOthers) {
+TEST(Credentials, CallbackThatThrowsFailsTheAuthentication) {
   Endpoint endpoint;
   const auto failure = [&] {
     return failure_of_run([&] { redis_lock::detail::read_credentials(endpoint); });

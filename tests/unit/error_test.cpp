@@ -125,7 +125,7 @@ std::vector<std::string> wrapped(const std::string& words) {
   };
 }
 
-TEST(Failures, AreDecidedByTheWordsOfTheServer) {
+TEST(Failures, AreClassifiedByTheTextOfTheErrorReply) {
   for (const auto& [decision, all] : all_messages) {
     for (const auto& words : all) {
       EXPECT_EQ(classify_error(words), decision) << words;
@@ -185,7 +185,7 @@ TEST(Failures, AboutRightsAreKnownInsideScriptsToo) {
   EXPECT_FALSE(is_acl_error(string("ACL failure in script: as a value")));
 }
 
-TEST(Failures, AboutMovedKeysAreKnownInAllWords) {
+TEST(Failures, AboutMovedKeysAreRecognisedInEachWording) {
   EXPECT_TRUE(is_about_a_moved_key(
       error("ERR Script attempted to access a non local key in a cluster node script: 5c2a")));
   EXPECT_TRUE(is_about_a_moved_key(

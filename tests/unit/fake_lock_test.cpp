@@ -162,7 +162,7 @@ TEST_F(FakeLocks, NextOperationFailsAsConfigured) {
   EXPECT_TRUE(other->try_lock()) << "it is free all the same";
 }
 
-TEST_F(FakeLocks, GuardedWritesGoToTheTest) {
+TEST_F(FakeLocks, GuardedWritesCallTheScriptHandler) {
   std::vector<std::string> written;
   lock->run_scripts_by([&](std::string_view, const auto& keys, const auto& arguments) {
     written = {keys.at(0), arguments.at(0)};
@@ -182,7 +182,7 @@ TEST_F(FakeLocks, GuardedWritesGoToTheTest) {
   EXPECT_TRUE(written.empty());
 }
 
-TEST_F(FakeLocks, GuardedOnceAsksTheTestOnce) {
+TEST_F(FakeLocks, GuardedOnceCallsTheScriptHandlerOncePerResultKey) {
   int runs = 0;
   lock->run_scripts_by([&](std::string_view script, const auto& keys, const auto&) {
     EXPECT_EQ(script, "the script");

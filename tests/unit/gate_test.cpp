@@ -82,7 +82,7 @@ TEST(Gate, KeepsTheOrderOfArrivalWhenOneGivesUp) {
   EXPECT_THAT(order, ::testing::ElementsAre(0, 2, 3, 4));
 }
 
-TEST(Gate, LosesNobodyWhereDeadlinesAndLeavingCross) {
+TEST(Gate, StaysUsableWhenTimeoutsRaceWithHandoffs) {
   Gate gate;
   long refused = 0, entered = 0;  // both guarded by the gate: ThreadSanitizer looks on
   ASSERT_TRUE(gate.try_enter());

@@ -19,7 +19,7 @@ namespace {
 
 using namespace redis_lock::detail;
 
-TEST(Timeout, IsTheSameInTheFormOfTheSystemButADayAtMost) {
+TEST(Timeout, ConvertsToTheSystemTypeAndIsCappedAtADay) {
   for (const auto time : {0ms, 999ms, 61'250ms})
     EXPECT_EQ(system::to_milliseconds(system::to_timeout(time)), time);
   EXPECT_EQ(system::to_milliseconds(system::to_timeout(milliseconds::max())), 24h);
@@ -143,7 +143,7 @@ TEST_F(Receiving, TakesRepliesThatComeInPiecesOrTogether) {
   reader.join();
 }
 
-TEST_F(Receiving, AnOverflowingLengthIsNoString) {
+TEST_F(Receiving, RefusesAStringWhoseLengthOverflows) {
   sockets.peer_sends("$4294967290\r\nHere it would end, counted in 32 bits.");
   try {
     EXPECT_EQ(receive(*context, incoming, {Time::clock::now() + 20ms, true}).kind,
@@ -267,7 +267,7 @@ TEST_F(Receiving, TimesOutAtTheDeadlineNotBefore) {
 }
 
 #ifndef _WIN32  // where no socket of the library waits by itself
-TEST_F(Receiving, NothingTimesOutByTheSocketToo) {
+TEST_F(Receiving, ReportsTheTimeoutOfTheSocket) {
   set_timeout(SO_RCVTIMEO, 10ms);
   const auto deadline = Time::clock::now() + patience;
   const auto failure = failure_of_run([&] { return receive(*context, incoming, {deadline}); });
@@ -286,7 +286,7 @@ TEST_F(IdleConnection, IsStaleOnceThePeerHasSentDataOrClosedIt) {
   EXPECT_TRUE(has_input_or_end(*context));
 }
 
-TEST_F(IdleConnection, IsBusyWithWhatWasNotSentOrRead) {
+TEST_F(IdleConnection, IsBusyWithUnsentCommandsOrUnreadReplies) {
   sockets.peer_sends("+OK\r\n+OK\r\n");
   EXPECT_TRUE(received().is_ok());
   EXPECT_TRUE(has_owner_commands_in_flight(*context));

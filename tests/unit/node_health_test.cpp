@@ -31,7 +31,7 @@ TEST(NodeHealth, ForgetsALackOfRightsWhenThatRequestWorks) {
   EXPECT_FALSE(health.failure());
 }
 
-TEST(NodeHealth, ForgetsWhatEndsByItselfWhenTheNodeVotes) {
+TEST(NodeHealth, ForgetsATransientFailureWhenTheNodeVotes) {
   NodeHealth health;
   for (const auto request : {RequestKind::wait, RequestKind::extend}) {
     health.record_failure(request,

@@ -56,7 +56,7 @@ class ProcessLocalState : public ::testing::Test {
   }
 };
 
-TEST_F(ProcessLocalState, IsMadeOnceAndDestroyedWithIt) {
+TEST_F(ProcessLocalState, IsCreatedOnceAndDestroyedWithItsOwner) {
   {
     const auto local = make();
     (*local)->value = 7;

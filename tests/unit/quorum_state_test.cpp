@@ -83,7 +83,7 @@ TEST_F(QuorumStates, OfAMajorityHoldTheLockFromBeforeTheRequest) {
   EXPECT_EQ(leases.id(), asked[0].id);
 }
 
-TEST_F(QuorumStates, CountWhenAMajorityIsConfirmedLaterThanTheirGrant) {
+TEST_F(QuorumStates, CountAJoiningNodeOnlyAfterAMajorityIsConfirmedAgain) {
   const auto joins = leases.take_request(2, start + 20ms);
   EXPECT_EQ(joins.kind, NodeRequest::Kind::set);
   EXPECT_NE(joins.id, asked[2].id) << "each SET has an id of its own";
@@ -108,7 +108,7 @@ TEST_F(QuorumStates, CountWhenAMajorityIsConfirmedLaterThanTheirGrant) {
   EXPECT_EQ(leases.majority_result(), ScriptResult::gone);
 }
 
-TEST_F(QuorumStates, AreNoLongerCertainThanAnExtensionThatMayStillRun) {
+TEST_F(QuorumStates, AreCappedByAnExtensionThatMayStillRun) {
   leases.start_extension(1s, start + 100ms);
   leases.on_failure(0, leases.take_request(0, start + 100ms), false, start + 101ms);
   answer(1, leases.take_request(1, start + 100ms), grant, start + 101ms);
@@ -178,7 +178,7 @@ TEST_F(QuorumStates, KeepNoNewKeyWhenTheLockIsLost) {
   EXPECT_EQ(leases.next_request_at(), Time::max());
 }
 
-TEST_F(QuorumStates, AreNotShortenedForOneThatJoins) {
+TEST_F(QuorumStates, AreNotShortenedWhenANodeJoins) {
   leases.start_extension(60s, start + 100ms);
   for (std::size_t i = 0; i < 3; ++i)
     answer(i, leases.take_request(i, start + 100ms), grant, start + 101ms);
@@ -191,7 +191,7 @@ TEST_F(QuorumStates, AreNotShortenedForOneThatJoins) {
   EXPECT_GE(leases.rule().held_until(), end);
 }
 
-TEST_F(QuorumStates, WithoutRenewalGiveTheRestToOneThatJoins) {
+TEST_F(QuorumStates, WithoutRenewalGiveAJoiningNodeTheRemainingLease) {
   leases.set_auto_renewal_end(Time::min());
   ASSERT_LE(leases.next_request_at(2), start + 1s);
   const auto joins = leases.take_request(2, start + 1s);
@@ -206,7 +206,7 @@ TEST_F(QuorumStates, AreNotShortenedByAnExtensionThatHasFailed) {
   EXPECT_EQ(leases.next_request_at(0), Time::max());
 }
 
-TEST_F(QuorumStates, AskOneThatKeepsRefusingWithEachRenewal) {
+TEST_F(QuorumStates, RetryARefusingNodeAtEachRenewal) {
   for (int i = 0; i < 20 && leases.next_request_at(2) != Time::max(); ++i) {
     const auto now = leases.next_request_at(2);
     leases.on_failure(2, leases.take_request(2, now), true, now);

@@ -28,7 +28,7 @@ TEST(RandomId, IsThirtyTwoDigitsAfterItsPrefix) {
   for (const auto& seen : digits) EXPECT_EQ(std::string(seen.begin(), seen.end()), hexadecimal);
 }
 
-TEST(RandomId, HasHalvesThatAreNeverGivenTwice) {
+TEST(RandomId, NeverRepeatsEitherHalf) {
   std::set<std::string> halves;
   constexpr std::size_t sources = 200, of_each = 100;
   for (std::size_t i = 0; i < sources; ++i) {

@@ -8,7 +8,7 @@ namespace {
 using namespace redis_lock::detail;
 using namespace std::chrono_literals;
 
-TEST(RoundTrips, GiveAFarServerFourTimesTheLongestOfTheLatest) {
+TEST(RoundTrips, ReplyTimeoutIsFourTimesTheLongestRecentRoundTrip) {
   RoundTrips round_trips;
   EXPECT_EQ(round_trips.reply_timeout(1min), 500ms) << "nothing is known";
   round_trips.add(300ms);

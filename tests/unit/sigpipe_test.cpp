@@ -71,7 +71,7 @@ class Sigpipe : public ::testing::Test {
   SocketPair sockets;
 };
 
-TEST_F(Sigpipe, KillsWhoWritesUnguarded) {
+TEST_F(Sigpipe, KillsAProcessThatWritesWithoutTheGuard) {
   EXPECT_EQ(exit_of([&] { return write_to_closed(sockets); }).signal, SIGPIPE);
 }
 

@@ -128,7 +128,7 @@ TEST(SlotMap, OmitsServersWithoutAPort) {
   EXPECT_EQ(map.owner(2), Address{});
 }
 
-TEST(SlotMap, RefusesAnythingElse) {
+TEST(SlotMap, RefusesMalformedReplies) {
   const auto good = server("a", 1);
   for (const auto& bad :
        {error("ERR no cluster"), integer(1), Reply{}, array({integer(1)}), array({array({})}),
@@ -211,7 +211,7 @@ TEST(SentinelMessage, AnnouncesTheMasterOfItsGroup) {
             std::nullopt);
 }
 
-TEST_F(SentinelVotes, OfMostDecideHoweverSoonOneAnswers) {
+TEST_F(SentinelVotes, MajorityOutvotesTheFirstReply) {
   ask();
   for (int i = 0; i < 3; ++i) votes.on_report(discovery_1, report_of(old_master));
   EXPECT_FALSE(is_decided());
@@ -242,7 +242,7 @@ TEST_F(SentinelVotes, OfALaterFailoverCountMore) {
   EXPECT_EQ(master(), old_master);
 }
 
-TEST_F(SentinelVotes, OfOneReplaceNoMasterThatWorks) {
+TEST_F(SentinelVotes, SingleVoteDoesNotReplaceAWorkingMaster) {
   ask();
   votes.on_report(discovery_1, report_of(new_master, 1));
   votes.on_report(discovery_2, std::nullopt);
@@ -257,7 +257,7 @@ TEST_F(SentinelVotes, OfOneReplaceNoMasterThatWorks) {
   EXPECT_EQ(master({old_master}), old_master) << "the sentinel is behind";
 }
 
-TEST_F(SentinelVotes, ForAMasterOutOfReachLeadToTheNextUnlessMostAgree) {
+TEST_F(SentinelVotes, UnreachableMasterIsSkippedUnlessAMajorityNamesIt) {
   ask();
   votes.on_report(discovery_1, report_of(old_master));
   votes.on_report(discovery_2, report_of(new_master));
@@ -301,7 +301,7 @@ SlotMap map_of_cluster(const std::string& id, long long slots = 16384) {
   return {reply_of_cluster(id, slots), asked};
 }
 
-TEST(ClusterVotes, OfAFewReplaceNoBetterMap) {
+TEST(ClusterVotes, MinorityDoesNotReplaceABetterSlotMap) {
   std::vector named{discovery_1, discovery_2, discovery_3};
   const auto decided = [&named](const std::vector<SlotMap>& maps) {
     MasterVotes votes{named};
@@ -338,7 +338,7 @@ TEST(ClusterVotes, OfOneServerUnderTwoNamesCountOnce) {
 
 // Which server answers on a new connection.
 
-TEST(AnIdentityCheck, ToAMemberNeedsItsId) {
+TEST(AnIdentityCheck, OfAClusterNodeNeedsTheExpectedId) {
   const auto to_member = [] { return IdentityCheck::for_cluster_node({"a", 1}, "id"); };
   const auto refuses = [](IdentityCheck introduction, const Reply& reply) {
     const auto failure = failure_of_run([&] { introduction.on_replies({reply}); });

@@ -25,7 +25,7 @@ std::string complaint(const std::function<void(Endpoint&)>& change) {
   return refusal_of([&] { return redis_lock::detail::validated(endpoint); });
 }
 
-TEST(ValidatedTls, HasTheKeyWithTheCertificateAndNoUnixSocket) {
+TEST(ValidatedTls, NeedsKeyAndCertificateTogetherAndRefusesAUnixSocket) {
   const auto of = [](const Tls& tls) {
     return complaint([&](Endpoint& endpoint) { endpoint.tls = tls; });
   };
@@ -45,7 +45,7 @@ TEST(ValidatedTls, HasTheKeyWithTheCertificateAndNoUnixSocket) {
               HasSubstr("unix_socket"));
 }
 
-TEST(ValidatedFleet, IsReachedInOneWayOnly) {
+TEST(ValidatedFleet, AllowsOnlyOneOfSentinelClusterAndUnixSocket) {
   for (const unsigned ways : {1U, 2U, 3U, 4U, 5U, 6U}) {
     const auto said = complaint([&](Endpoint& endpoint) {
       endpoint.host.clear();  // of one server: not needed

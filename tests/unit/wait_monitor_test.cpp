@@ -213,7 +213,7 @@ TEST_F(MonitoredWaits, RememberThatAnEarlierResendMayHaveFreedTheLock) {
   }
 }
 
-TEST(ContentionOfLocks, IsNotSharedByLocksWithOneEntry) {
+TEST(ContentionOfLocks, IsNotSharedByLocksThatCollideInTheTable) {
   ContentionTable table;
   constexpr std::size_t one = 0x1005, other = 0x2005;
   table.store(one, {true, 2});
