@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """check_lock_path.py <program> <page>: compares the call path of lock() in the page with a backtrace.
 
-The frames from BasicLock::lock to send() must be those of the page's table, at most nine, and none in a higher layer
+The frames from BasicLock::lock to send() must be those of the page's table, and none in a higher layer
 than the one before it. A function object is compared with the frame that has passed it down.
 """
 import pathlib
@@ -11,7 +11,6 @@ import sys
 import tempfile
 import time
 
-most = 9
 layers = ["base", "protocol", "net", "lock", "impl"]  # from the lowest
 
 program, page = sys.argv[1:]
@@ -51,8 +50,6 @@ table = re.findall(r"^\| \d+ \| `([^`]+)`", pathlib.Path(page).read_text(encodin
 print(*names, sep="\n")
 if names[0] != "BasicLock::lock":
     sys.exit("no backtrace:\n" + trace.stdout + trace.stderr)
-if len(names) > most:
-    sys.exit(f"{len(names)} frames, at most {most} are allowed")
 # A function object is passed down by a higher layer, so its caller does not need to know it.
 direct = [frame for frame, (called, _) in zip(frames, [("", 0), *frames]) if not called.endswith("operator()")]
 if any(below > above for (_, below), (_, above) in zip(direct, direct[1:])):

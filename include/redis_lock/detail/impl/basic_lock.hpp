@@ -82,18 +82,17 @@ BasicLock<Backend>::~BasicLock() {
 
 template <class Backend>
 void BasicLock<Backend>::lock() {
-  (void)(state_->*state_->entry_points().acquire)("lock", detail::never, detail::never, nullptr,
-                                                  nullptr);
+  (void)state_->call_acquire("lock", detail::never, detail::never);
 }
 
 template <class Backend>
 bool BasicLock<Backend>::try_lock() {
-  return acquire_with_request({"try_lock", detail::Time::min(), detail::never, nullptr});
+  return state_->call_acquire("try_lock", detail::Time::min(), detail::never);
 }
 
 template <class Backend>
 bool BasicLock<Backend>::acquire_until(const detail::Deadline& deadline) {
-  return acquire_with_request({"try_lock", deadline, deadline, nullptr});
+  return state_->call_acquire("try_lock", deadline, deadline);
 }
 
 template <class Backend>
@@ -103,9 +102,8 @@ void BasicLock<Backend>::unlock() noexcept {
 
 template <class Backend>
 void BasicLock<Backend>::lock(std::error_code& error) noexcept {
-  detail::catch_as_error_code(error, [this] {
-    return acquire_with_request({"lock", detail::never, detail::never, nullptr});
-  });
+  detail::catch_as_error_code(
+      error, [this] { return state_->call_acquire("lock", detail::never, detail::never); });
 }
 
 template <class Backend>
@@ -125,7 +123,7 @@ bool BasicLock<Backend>::acquire_unless_stopped(const char* operation,
                                                 const detail::Deadline& deadline,
                                                 const std::stop_token& token) {
   return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
-    return acquire_with_request({operation, deadline, deadline, cancellation});
+    return state_->call_acquire(operation, deadline, deadline, cancellation);
   });
 }
 

@@ -179,8 +179,8 @@ REDIS_LOCK_DEFINITION bool ValueLock::acquire(const Deadline& deadline,
   throw_if_computing(operation);
   const auto key = key_of_value();
   AwaitedValue value{key};
-  const bool acquired = (state().*state().entry_points().acquire)(
-      operation, deadline, retry_deadline, cancellation, found ? &value : nullptr);
+  const bool acquired = state().call_acquire(operation, deadline, retry_deadline, cancellation,
+                                             found ? &value : nullptr);
   if (found) *found = std::move(value.found);
   return acquired;
 }

@@ -219,8 +219,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
                                                       const detail::Deadline& retry_deadline) {
   if (deadline.at() == detail::never) throw_if_caller_is_writer(operation);
   const detail::ThreadReaderGuard mine{readings_};
-  return (*mine.*mine->entry_points().acquire)(operation, deadline, retry_deadline, nullptr,
-                                               nullptr);
+  return mine->call_acquire(operation, deadline, retry_deadline);
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::unlock_shared() noexcept {
@@ -250,8 +249,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared_unless_stopped(
   if (deadline.at() == detail::never) throw_if_caller_is_writer(operation);
   const detail::ThreadReaderGuard mine{readings_};
   return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
-    return (*mine.*mine->entry_points().acquire)(operation, deadline, deadline, cancellation,
-                                                 nullptr);
+    return mine->call_acquire(operation, deadline, deadline, cancellation);
   });
 }
 
