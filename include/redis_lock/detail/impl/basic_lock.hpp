@@ -16,6 +16,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
+#include <redis_lock/detail/lock/entry_points.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/lock/lock_state.hpp>
 #include <redis_lock/detail/protocol/error_messages.hpp>
@@ -72,8 +73,8 @@ BasicLock<Backend>::BasicLock(State* state) noexcept : state_(state) {}
 template <class Backend>
 BasicLock<Backend>::~BasicLock() {
   const auto entry_points = state_->entry_points();
-  entry_points.close(*state_, true);
-  if (entry_points.can_be_destroyed(*state_, false)) {
+  entry_points.close(*state_, detail::ReleaseMode::blocking);
+  if (entry_points.can_be_destroyed(*state_, detail::OtherStates::unused)) {
     entry_points.destroy(state_);
   } else {
     detail::keep_reachable(state_);

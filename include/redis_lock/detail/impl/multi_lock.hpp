@@ -19,6 +19,7 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
 #include <redis_lock/detail/impl/lock_in_order.hpp>
+#include <redis_lock/detail/lock/entry_points.hpp>
 #include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/multi_lock.hpp>
@@ -48,7 +49,7 @@ REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
   for (auto& each : *this) each.state().cancel_waits();
   for (auto i = size_; i > 0; --i) {
     auto& state = locks_[i - 1].state();
-    state.entry_points().close(state, true);
+    state.entry_points().close(state, detail::ReleaseMode::blocking);
   }
   destroy_first_locks(size_);
 }
@@ -59,7 +60,8 @@ REDIS_LOCK_DEFINITION void MultiLock::destroy_first_locks(std::size_t count) noe
   bool is_in_use = false;
   while (count > 0) {
     auto& state = locks_[--count].state();
-    is_in_use = is_in_use || !state.entry_points().can_be_destroyed(state, false);
+    is_in_use =
+        is_in_use || !state.entry_points().can_be_destroyed(state, detail::OtherStates::unused);
     locks_[count].~Lock();
   }
   if (is_in_use) return detail::keep_reachable(locks_);

@@ -22,6 +22,7 @@
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
+#include <redis_lock/detail/lock/entry_points.hpp>
 #include <redis_lock/detail/lock/lock_state.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
@@ -112,10 +113,13 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   /// server that has not answered one is unlikely to answer the others. The loop uses indices,
   /// because a callback may add a state meanwhile by calling unlock_shared().
   [[nodiscard]] bool close_all(Time until) noexcept {
-    for (std::size_t i = 0; auto* const state = state_at(i); ++i)
-      state->entry_points().close(*state, Time::clock::now() < until);
     for (std::size_t i = 0; auto* const state = state_at(i); ++i) {
-      if (!state->entry_points().can_be_destroyed(*state, false)) return false;
+      const auto mode =
+          Time::clock::now() < until ? ReleaseMode::blocking : ReleaseMode::background;
+      state->entry_points().close(*state, mode);
+    }
+    for (std::size_t i = 0; auto* const state = state_at(i); ++i) {
+      if (!state->entry_points().can_be_destroyed(*state, OtherStates::unused)) return false;
     }
     return true;
   }
@@ -205,9 +209,10 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
 REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
   const auto& endpoint = state().backend().client().endpoint();
   const auto until = detail::after(detail::Time::clock::now(), endpoint.command_timeout);
-  state().entry_points().close(state(), true);
+  state().entry_points().close(state(), detail::ReleaseMode::blocking);
   const bool is_read = readings_.is_this_process() && !readings_->close_all(until);
-  if (state().entry_points().can_be_destroyed(state(), is_read)) delete &readings_;
+  const auto readers = is_read ? detail::OtherStates::in_use : detail::OtherStates::unused;
+  if (state().entry_points().can_be_destroyed(state(), readers)) delete &readings_;
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::throw_if_caller_is_writer(const char* operation) const {

@@ -17,6 +17,7 @@
 #include <redis_lock/detail/base/gate.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
+#include <redis_lock/detail/lock/entry_points.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/local_state.hpp>
 #include <redis_lock/detail/lock/wait_reporter.hpp>
@@ -73,7 +74,9 @@ class BlockingCall : Pinned {
     thread_lifetime_token_ = &system::thread_lifetime_token();
     contended_ = !state_.gate.try_enter();
     called_at_ = Time::clock::now();
-    const auto leave_gate_without_lock = [this] { state_.leave_gate_without_lock(true); };
+    const auto leave_gate_without_lock = [this] {
+      state_.leave_gate_without_lock(ReleaseMode::blocking);
+    };
     if (contended_ && !(deadline_.at() > called_at_ &&
                         state_.gate.enter(deadline_, cancellation_,
                                           FunctionRef<void()>{leave_gate_without_lock})))
@@ -83,7 +86,7 @@ class BlockingCall : Pinned {
 
   /// Takes over the lock if the previous holder has handed it off, and returns whether it did.
   [[nodiscard]] bool accept_handoff() {
-    acquired_at_ = state_.accept_handoff(true);
+    acquired_at_ = state_.accept_handoff(ReleaseMode::blocking);
     return acquired_at_.has_value();
   }
 
@@ -157,8 +160,10 @@ class BlockingCall : Pinned {
     }
     const auto message =
         error_prefix(operation_name_, dispatcher_.name());  // while the object exists
-    if (acquired_at_) (void)state_.stop_renewing_and_release(state_.latest_lease, true);
-    if (std::exchange(leave_gate_guard_.gate, nullptr)) state_.leave_gate_without_lock(true);
+    if (acquired_at_)
+      (void)state_.stop_renewing_and_release(state_.latest_lease, ReleaseMode::blocking);
+    if (std::exchange(leave_gate_guard_.gate, nullptr))
+      state_.leave_gate_without_lock(ReleaseMode::blocking);
     if (ExitState::is_other_thread_exiting() && !is_in_callback_) {
       const auto now = Time::clock::now();
       sleep_until(std::clamp(deadline_.at(), now, now + longest_block_at_exit), cancellation_);

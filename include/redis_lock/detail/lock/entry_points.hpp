@@ -24,6 +24,15 @@ class LockState;
 struct OperationLimits;
 class SingleServer;
 
+/// Whether the caller of a release may wait for Redis.
+enum class ReleaseMode : bool {
+  background,  // other threads finish the release, and report its result to the callbacks
+  blocking     // the caller may wait for the reply
+};
+
+/// Whether a thread still uses the other states of a lock object, such as a SharedLock's readers.
+enum class OtherStates : bool { unused, in_use };
+
 /// Pointers to the functions of a `State` that reach most of the library's code. `State` is a
 /// LockState or the ClientState, and each such object holds its own table.
 ///
@@ -47,8 +56,8 @@ struct EntryPoints {
                          const Deadline& retry_deadline, Cancellation*, AwaitedValue*);
   void (*release)(State&);
   void (*unlock)(State&);
-  void (*close)(State&, bool may_wait);
-  bool (*can_be_destroyed)(State&, bool has_used_part);
+  void (*close)(State&, ReleaseMode mode);
+  bool (*can_be_destroyed)(State&, OtherStates others);
   void (*destroy)(const void* state);
   void (*report_loss)(const State&, const std::shared_ptr<Lease>&);
 
@@ -58,8 +67,8 @@ struct EntryPoints {
         &State::acquire,
         [](State& state) { state.release(); },
         [](State& state) { state.unlock(); },
-        [](State& state, bool may_wait) { state.close(may_wait); },
-        [](State& state, bool has_used_part) { return state.can_be_destroyed(has_used_part); },
+        [](State& state, ReleaseMode mode) { state.close(mode); },
+        [](State& state, OtherStates others) { return state.can_be_destroyed(others); },
         &delete_as<State>,
         [](const State& state, const std::shared_ptr<Lease>& lease) { state.report_loss(lease); }};
   }

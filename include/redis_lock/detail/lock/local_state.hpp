@@ -22,6 +22,7 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/base/thread.hpp>
+#include <redis_lock/detail/lock/entry_points.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/lock/queue_outage.hpp>
@@ -66,8 +67,8 @@ struct SharedLockHooks {
 /// and the steps of acquiring and releasing.
 ///
 /// Threads and asynchronous waits queue at `gate`. The one caller that is inside the gate talks to
-/// Redis, and stays inside for as long as it holds the lock. Asynchronous waits pass false for
-/// `may_block`, which leaves all blocking work to other threads.
+/// Redis, and stays inside for as long as it holds the lock. Asynchronous waits pass
+/// ReleaseMode::background, which leaves all blocking work to other threads.
 template <class Backend>
 struct LocalState {
   using LeasePtr = std::shared_ptr<typename Backend::Lease>;
@@ -152,9 +153,9 @@ struct LocalState {
 
   /// Takes over the lock that the previous holder has handed off, and returns the time from which
   /// the caller holds it. Returns nothing if there was no hand-off. If the lease is lost or too
-  /// short to rely on, releases the lock in Redis and returns nothing. `may_block` is passed on to
+  /// short to rely on, releases the lock in Redis and returns nothing. `mode` is passed on to
   /// stop_renewing_and_release().
-  [[nodiscard]] std::optional<Time> accept_handoff(bool may_block) {
+  [[nodiscard]] std::optional<Time> accept_handoff(ReleaseMode mode) {
     if (!std::exchange(is_handoff_pending, false)) return std::nullopt;
     const auto now = Time::clock::now();
     if (has_lease_for_handoff(now)) {
@@ -162,16 +163,16 @@ struct LocalState {
       return now;
     }
     try {
-      (void)stop_renewing_and_release(latest_lease, may_block);
+      (void)stop_renewing_and_release(latest_lease, mode);
     } catch (const std::exception&) {  // no thread held it, so none needs the error
     }
     return std::nullopt;
   }
   /// Leaves the gate without the lock. If the previous holder has handed the lock off to this
-  /// caller, queues its release. `may_block` is passed on to accept_handoff().
-  void leave_gate_without_lock(bool may_block) noexcept {
+  /// caller, queues its release. `mode` is passed on to accept_handoff().
+  void leave_gate_without_lock(ReleaseMode mode) noexcept {
     const PthreadCancelGuard no_cancellation;
-    if (accept_handoff(may_block)) {
+    if (accept_handoff(mode)) {
       stop_renewing(*latest_lease);
       latest_lease->is_end_counted = true;
       backend.abandon(*latest_lease, reused_state);
@@ -291,13 +292,13 @@ struct LocalState {
       reported->dispatcher->notify({Event::Kind::released, {}, reported->id, held_for});
     return is_passed;
   }
-  /// Returns `released` or `lost`, or nothing if the result will be reported later. If `may_block`
-  /// is false, the backend leaves the wait for Redis to another thread, if it can. Throws Error if
+  /// Returns `released` or `lost`, or nothing if the result will be reported later. If `mode`
+  /// is `background`, the backend leaves the wait for Redis to another thread, if it can. Throws Error if
   /// the release fails.
-  std::optional<Event::Kind> stop_renewing_and_release(const LeasePtr& lease, bool may_block) {
+  std::optional<Event::Kind> stop_renewing_and_release(const LeasePtr& lease, ReleaseMode mode) {
     stop_renewing(*lease);
     try {
-      return backend.send_release(lease, reused_state, may_block);
+      return backend.send_release(lease, reused_state, mode);
     } catch (const Failure& failure) {
       throw error_of("unlock", dispatcher->name(), failure);
     } catch (const std::exception&) {  // out of memory
