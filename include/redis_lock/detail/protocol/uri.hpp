@@ -40,6 +40,31 @@ class UriParser {
     const auto scheme = rest.substr(0, rest.find("://"));
     refuse_invisible(scheme);
     if (scheme.size() == rest.size()) fail("the scheme is missing, as in redis://localhost:6379");
+    const auto kind = read_scheme(scheme);
+    rest.remove_prefix(scheme.size() + 3);
+    const auto query = split_off(rest, '?');
+    const auto path = split_off(rest, '/');
+    const auto authority = read_credentials(rest);
+    for (const auto part : {authority, path, query}) {
+      if (part.find('#') != part.npos)
+        fail("a '#' begins a fragment, which has no meaning here: write it as %23");
+      refuse_invisible(part);
+    }
+    const auto database = read_servers(kind, authority, path);
+    if (!database.empty()) endpoint_.database = parse_number<int>(database, "database");
+    const int database_of_path = endpoint_.database;
+    read_parameters(query);
+    // Other clients disagree on which of the two wins. Programs that chose different databases
+    // would not exclude each other.
+    if (!database.empty() && endpoint_.database != database_of_path)
+      fail("the path and the parameter db name different databases");
+    return endpoint_;
+  }
+
+ private:
+  /// Checks the scheme, and enables TLS if the scheme asks for it. Returns the kind of deployment:
+  /// "unix", "sentinel", "cluster", or an empty view for one server over TCP.
+  [[nodiscard]] std::string_view read_scheme(std::string_view scheme) {
     auto protocol = scheme;
     const auto kind = split_off(protocol, '+');
     const bool over_unix_socket = scheme == "unix";
@@ -52,26 +77,31 @@ class UriParser {
           "unix:// may have +sentinel or +cluster, as in redis+cluster://");
     }
     if (over_tls) endpoint_.tls.emplace();
-    rest.remove_prefix(scheme.size() + 3);
-    const auto query = split_off(rest, '?');
-    auto path = split_off(rest, '/');
-    auto authority = rest;
+    return over_unix_socket ? scheme : kind;
+  }
+
+  /// Stores the user name and the password, if `authority` has any. Returns the text after them.
+  [[nodiscard]] std::string_view read_credentials(std::string_view authority) {
     if (const auto at = authority.rfind('@'); at != std::string_view::npos) {
       auto user = authority.substr(0, at);
       endpoint_.password = percent_decode(split_off(user, ':'), "password");
       endpoint_.username = decode_name(user, "user name");
       authority.remove_prefix(at + 1);
     }
-    for (const auto part : {authority, path, query}) {
-      if (part.find('#') != part.npos)
-        fail("a '#' begins a fragment, which has no meaning here: write it as %23");
-      refuse_invisible(part);
-    }
-    if (over_unix_socket) {
+    return authority;
+  }
+
+  /// Stores where the servers are. `kind` is the result of read_scheme(). Returns the part of `path`
+  /// that names the database, which may be empty.
+  [[nodiscard]] std::string_view read_servers(std::string_view kind, std::string_view authority,
+                                              std::string_view path) {
+    if (kind == "unix") {
       if (!authority.empty()) fail("a Unix socket has no host: write unix:///path");
       if (path.empty()) fail("the path of the Unix socket is missing");
       endpoint_.unix_socket = '/' + decode_name(path, "path");
-    } else if (kind == "sentinel") {
+      return {};
+    }
+    if (kind == "sentinel") {
       auto& sentinel = endpoint_.sentinel.emplace();
       sentinel.addresses = parse_addresses(authority, 26379);
       auto name = path;
@@ -85,18 +115,9 @@ class UriParser {
       endpoint_.host = std::move(server.host);
       endpoint_.port = server.port;
     }
-    const bool path_has_database = !over_unix_socket && !path.empty();
-    if (path_has_database) endpoint_.database = parse_number<int>(path, "database");
-    const int database_of_path = endpoint_.database;
-    read_parameters(query);
-    // Other clients disagree on which of the two wins. Programs that chose different databases
-    // would not exclude each other.
-    if (path_has_database && endpoint_.database != database_of_path)
-      fail("the path and the parameter db name different databases");
-    return endpoint_;
+    return path;
   }
 
- private:
   /// Throws MalformedUri. `reason` must not quote the URI.
   [[noreturn]] void fail(std::string reason) const {
     if (may_have_delimiter_in_password())
