@@ -285,6 +285,114 @@ REDIS_LOCK_DEFINITION void ValueLock::keep_reserved_until(Time time) {
   if (const auto lease = state().held_lease()) lease->min_hold_until = time;
 }
 
+/// The arguments of one Cache::find_or_create(), which its steps share.
+struct CacheRequest {
+  Cache cache;  // a copy: exit() may destroy a static Cache while this thread waits for the lock
+  const std::string& key;
+  const FunctionRef<CacheEntry(Lock&)>& create;
+  const CacheTerms& terms;
+  milliseconds refresh_before;  // the result of refresh_threshold()
+  EventDispatcher::OnError on_error;
+  Time called = Time::clock::now();
+  Deadline deadline = after(called, terms.max_wait);
+};
+
+/// Reads the value into `found`. If there is none, waits for the value or for the lock. Returns
+/// whether that wait has acquired the lock. Throws an Error or passes it to on_error, as
+/// CacheTerms::when_away demands.
+[[nodiscard]] inline bool find_value_or_acquire(const CacheRequest& request, ValueLock& mutex,
+                                                ValueLock::Found& found) {
+  const auto fetch = [&] { found = mutex.fetch_value(request.refresh_before, request.deadline); };
+  try {
+    (void)mutex.read_before_acquiring(FunctionRef<void()>{fetch});
+    if (found.value) return false;
+    found.refresh_by.reset();  // a value that the wait finds was just computed by another caller
+    return mutex.await_value(request.called, request.deadline, found.value);
+  } catch (const Error& error) {
+    if (request.terms.when_away == CacheTerms::WhenAway::fail) throw;
+    invoke_callback(request.on_error, error);
+    return false;
+  }
+}
+
+/// Returns a newly computed value. If the caller has acquired the lock and still holds it, also
+/// stores the value, and then updates `refresh_by` for it. A failure to store goes to on_error.
+[[nodiscard]] inline std::string compute_and_store(CacheRequest& request, ValueLock& mutex,
+                                                   bool is_acquired,
+                                                   std::optional<Time>& refresh_by) {
+  if (!is_acquired) mutex.throw_if_computing("lock");  // the thread would wait for its own result
+  milliseconds ttl{};
+  const auto create_value = [&](Lock& lock) {
+    auto entry = request.create(lock);
+    require(entry.ttl > ttl.zero(), "the ttl of a CacheEntry must be positive");
+    ttl = entry.ttl;
+    return std::move(entry.value);
+  };
+  const auto compute = [&] { return mutex.compute(FunctionRef<std::string(Lock&)>{create_value}); };
+  const auto leads = [&] { return is_acquired && mutex.owns_lock(); };
+  // Concurrent callers in this process share one computation, even with different Clients.
+  auto value = SharedValue{mutex.value_identity()}.compute_or_await(
+      request.called, FunctionRef<bool()>{leads}, request.terms.max_wait,
+      FunctionRef<std::string()>{compute});
+  if (!leads()) return value;
+  try {
+    const auto expires_at = after(Time::clock::now(), ttl);
+    if (mutex.shares_slot_with_value()) {
+      mutex.store(value, ttl);
+    } else {
+      request.cache.set(request.key, value, ttl);
+    }
+    refresh_by = ttl <= request.refresh_before ? std::optional{expires_at} : std::nullopt;
+  } catch (const Error& error) {  // unlock() reports a loss
+    if (error.code() != errc::lease_lost) invoke_callback(request.on_error, error);
+  } catch (const std::exception& error) {  // out of memory
+    report_exception(request.on_error, error);
+  }
+  return value;
+}
+
+/// Returns the refreshed value. The caller holds the lock. `refresh_by` belongs to the old value.
+[[nodiscard]] inline std::string refresh_under_lock(CacheRequest& request, ValueLock& mutex,
+                                                    std::optional<Time> refresh_by) {
+  // If the value still needs a refresh afterwards, every further call would run create() again.
+  // So the lock stays held for a while, but not so long that callers miss the value and must wait.
+  const auto pause_refreshes = [&] {
+    if (!refresh_by) return;
+    mutex.keep_reserved_until(std::min(Time::clock::now() + min_refresh_interval, *refresh_by));
+  };
+  try {
+    // Another caller may have just refreshed the value.
+    auto found = mutex.fetch_value(request.refresh_before, request.deadline);
+    refresh_by = found.refresh_by;
+    if (found.value && !refresh_by) return *std::move(found.value);
+    auto value = compute_and_store(request, mutex, /*is_acquired=*/true, refresh_by);
+    pause_refreshes();
+    return value;
+  } catch (...) {
+    pause_refreshes();
+    throw;
+  }
+}
+
+/// Refreshes the value `old`, and returns the new value. Returns the old value if the lock is busy,
+/// or if the refresh fails. A failure goes to on_error.
+[[nodiscard]] inline std::string refresh_or_keep(CacheRequest& request, ValueLock& mutex,
+                                                 ValueLock::Found old) {
+  try {
+    // A timeout of zero, because try_lock() would keep retrying while Redis refuses writes. The
+    // caller has the old value, and should not wait for that.
+    const std::unique_lock guard{static_cast<Lock&>(mutex), milliseconds::zero()};
+    if (guard) return refresh_under_lock(request, mutex, old.refresh_by);
+  } catch (const std::exception& error) {
+    invoke_callback(request.on_error, Error{errc::refresh_failed, error.what()});
+  } catch (...) {
+    if (!std::current_exception()) throw;  // pthread_cancel() ends the thread
+    invoke_callback(request.on_error,
+                    Error{errc::refresh_failed, "an exception of an unknown type"});
+  }
+  return *std::move(old.value);
+}
+
 }  // namespace detail
 
 REDIS_LOCK_DEFINITION std::optional<std::string> Cache::get(const std::string& key) {
@@ -369,89 +477,13 @@ REDIS_LOCK_DEFINITION std::string Cache::find_or_create(
   const auto name = prefix_ + key;
   detail::validate_value_lock(name, prefix_, options);
 
-  const auto on_error = options.on_error;
-  const auto asked = detail::Time::clock::now();
-  const detail::Deadline deadline = detail::after(asked, terms.max_wait);
+  detail::CacheRequest request{*this, key, create, terms, refresh_before, options.on_error};
   detail::ValueLock mutex{client_, name, std::move(options)};
-  Cache copy = *this;  // exit() may destroy a static Cache while this thread waits for the lock
-  const bool is_guarded = mutex.shares_slot_with_value();
   detail::ValueLock::Found found;
-  const auto find_now = [&] { found = mutex.fetch_value(refresh_before, deadline); };
-  bool is_acquired = false;
-  try {
-    (void)mutex.read_before_acquiring(detail::FunctionRef<void()>{find_now});
-    if (!found.value) {
-      is_acquired = mutex.await_value(asked, deadline, found.value);
-      found.refresh_by.reset();  // a value found now was just computed by another caller
-    }
-    if (found.value && !found.refresh_by) return *std::move(found.value);
-  } catch (const Error& error) {
-    if (terms.when_away == CacheTerms::WhenAway::fail) throw;
-    detail::invoke_callback(on_error, error);
-  }
-
-  const auto compute_and_store = [&](bool stores) {
-    if (!stores) mutex.throw_if_computing("lock");  // the thread would wait for its own result
-    std::chrono::milliseconds ttl{};
-    const auto create_value = [&](Lock& lock) {
-      auto entry = create(lock);
-      detail::require(entry.ttl > ttl.zero(), "the ttl of a CacheEntry must be positive");
-      ttl = entry.ttl;
-      return std::move(entry.value);
-    };
-    const auto compute = [&] {
-      return mutex.compute(detail::FunctionRef<std::string(Lock&)>{create_value});
-    };
-    const auto leads = [&] { return stores && mutex.owns_lock(); };
-    // Concurrent callers in this process share one computation, even with different Clients.
-    auto value = detail::SharedValue{mutex.value_identity()}.compute_or_await(
-        asked, detail::FunctionRef<bool()>{leads}, terms.max_wait,
-        detail::FunctionRef<std::string()>{compute});
-    if (!leads()) return value;
-    try {
-      const auto expires_at = detail::after(detail::Time::clock::now(), ttl);
-      is_guarded ? mutex.store(value, ttl) : copy.set(key, value, ttl);
-      found.refresh_by = ttl <= refresh_before ? std::optional{expires_at} : std::nullopt;
-    } catch (const Error& error) {  // unlock() reports a loss
-      if (error.code() != errc::lease_lost) detail::invoke_callback(on_error, error);
-    } catch (const std::exception& error) {  // out of memory
-      detail::report_exception(on_error, error);
-    }
-    return value;
-  };
-  if (!found.value) return compute_and_store(is_acquired);
-
-  // If the value still needs a refresh afterwards, every further call would run create() again.
-  // So the lock stays held for a while, but not so long that callers miss the value and must wait.
-  const auto pause_refreshes = [&] {
-    if (!found.refresh_by) return;
-    const auto pause_end = detail::Time::clock::now() + detail::min_refresh_interval;
-    mutex.keep_reserved_until(std::min(pause_end, *found.refresh_by));
-  };
-  auto old = *std::move(found.value);
-  try {
-    // A timeout of zero, because try_lock() would keep retrying while Redis refuses writes. The
-    // caller has the old value, and should not wait for that.
-    const std::unique_lock guard{static_cast<Lock&>(mutex), std::chrono::milliseconds::zero()};
-    if (!guard) return old;
-    try {
-      find_now();  // another caller may have just refreshed the value
-      auto value =
-          found.value && !found.refresh_by ? *std::move(found.value) : compute_and_store(true);
-      pause_refreshes();
-      return value;
-    } catch (...) {
-      pause_refreshes();
-      throw;
-    }
-  } catch (const std::exception& error) {
-    detail::invoke_callback(on_error, Error{errc::refresh_failed, error.what()});
-  } catch (...) {
-    if (!std::current_exception()) throw;  // pthread_cancel() ends the thread
-    detail::invoke_callback(on_error,
-                            Error{errc::refresh_failed, "an exception of an unknown type"});
-  }
-  return old;
+  const bool is_acquired = detail::find_value_or_acquire(request, mutex, found);
+  if (!found.value) return detail::compute_and_store(request, mutex, is_acquired, found.refresh_by);
+  if (!found.refresh_by) return *std::move(found.value);
+  return detail::refresh_or_keep(request, mutex, std::move(found));
 }
 
 }  // namespace redis_lock
