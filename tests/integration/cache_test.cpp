@@ -94,7 +94,7 @@ TEST_F(CacheValues, AreGoneAfterALateChangeThatThrows) {
 TEST_F(CacheValues, InvalidationNeverWaitsForItsOwnThread) {
   const auto nothing = [] { return std::string{}; };
   const auto get = [&](const auto& create) { return cache.get_or_create(name, 60s, create); };
-  const auto is_deadlock = HasSubstr("this thread is making it");
+  const auto is_deadlock = HasSubstr("this thread is already computing this value");
   const auto invalidate = [&] {
     cache.invalidate(name, nothing);
     return nothing();

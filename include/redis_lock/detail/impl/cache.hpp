@@ -260,8 +260,9 @@ REDIS_LOCK_DEFINITION void ValueLock::throw_if_computing(const char* operation) 
     }
   };
   if (!ComputeScope::any_of(is_same_value)) return;
-  throw std::system_error(std::make_error_code(std::errc::resource_deadlock_would_occur),
-                          error_prefix(operation, name()) + "this thread is making it");
+  throw std::system_error(
+      std::make_error_code(std::errc::resource_deadlock_would_occur),
+      error_prefix(operation, name()) + "this thread is already computing this value");
 }
 
 REDIS_LOCK_DEFINITION std::string ValueLock::compute(

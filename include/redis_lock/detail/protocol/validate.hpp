@@ -62,14 +62,14 @@ inline constexpr std::array unsupported_settings{
         "min_hold is not possible for a MultiLock: a failed attempt would keep locks"},
 
     UnsupportedSetting{LockClass::shared_lock, Setting::endless_lease,
-                       "expire must be finite, because some holder will die"},
+                       "expire must be finite, so that the lease of a crashed holder ends"},
     UnsupportedSetting{LockClass::shared_lock, Setting::own_prefixes,
                        "key_prefix, signal_prefix and fence_prefix are for Lock and QuorumLock"},
 
     UnsupportedSetting{LockClass::semaphore, Setting::fencing,
                        "fencing is not possible with permits, which several hold at once"},
     UnsupportedSetting{LockClass::semaphore, Setting::endless_lease,
-                       "expire must be finite, because some holder will die"},
+                       "expire must be finite, so that the lease of a crashed holder ends"},
     UnsupportedSetting{LockClass::semaphore, Setting::own_prefixes,
                        "key_prefix, signal_prefix and fence_prefix are for Lock and QuorumLock"},
 
@@ -87,8 +87,9 @@ inline constexpr std::array unsupported_settings{
         "tell whether the lock was still held"},
 
     // A min_hold would delay the waiters that only need to read the value.
-    UnsupportedSetting{LockClass::value_lock, Setting::min_hold,
-                       "min_hold must be 0: the value keeps others from making it"},
+    UnsupportedSetting{
+        LockClass::value_lock, Setting::min_hold,
+        "min_hold must be 0: the stored value already prevents a second computation"},
 };
 
 /// Throws std::invalid_argument if the options have a setting that `Class` refuses. The rows of
