@@ -356,9 +356,9 @@ inline void disable_nagle(Socket socket) noexcept {
   ::setsockopt(socket, IPPROTO_TCP, TCP_NODELAY, reinterpret_cast<const char*>(&on), sizeof on);
 }
 
-/// Makes TCP keepalive probe a connection that has been idle for `seconds`, and close it if the peer
-/// stays silent for as long again. hiredis sets these times with glibc, but leaves the system's
-/// default of two hours with musl and on FreeBSD.
+/// Makes TCP keepalive probe a connection that has been idle for `seconds`, and close it if the
+/// peer stays silent for as long again. hiredis sets these times with glibc, but leaves the
+/// system's default of two hours with musl and on FreeBSD.
 inline void set_keep_alive_times([[maybe_unused]] Socket socket,
                                  [[maybe_unused]] int seconds) noexcept {
 #if defined(TCP_KEEPIDLE) && !defined(__GLIBC__) && !defined(_WIN32)

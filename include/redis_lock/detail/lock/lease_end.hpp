@@ -58,7 +58,8 @@ class LeaseEnd : Pinned {
     publish({after(sent, certain), certain});
   }
   /// Records that a renewal to at least `lease` is about to be sent, at `now` or later. Its reply
-  /// proves no more than `lease`, because a new master may have missed an earlier, longer extension.
+  /// proves no more than `lease`, because a new master may have missed an earlier, longer
+  /// extension.
   void on_renewal_sent(Time now, milliseconds lease) noexcept { prepare_outcomes(now, lease); }
   /// Records that an extension to exactly `lease` is about to be sent, at `now` or later.
   void on_extension_sent(Time now, milliseconds lease) noexcept {

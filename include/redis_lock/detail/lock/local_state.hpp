@@ -293,8 +293,8 @@ struct LocalState {
     return is_passed;
   }
   /// Returns `released` or `lost`, or nothing if the result will be reported later. If `mode`
-  /// is `background`, the backend leaves the wait for Redis to another thread, if it can. Throws Error if
-  /// the release fails.
+  /// is `background`, the backend leaves the wait for Redis to another thread, if it can. Throws
+  /// Error if the release fails.
   std::optional<Event::Kind> stop_renewing_and_release(const LeasePtr& lease, ReleaseMode mode) {
     stop_renewing(*lease);
     try {

@@ -385,8 +385,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
 
   // The reserved connection.
 
-  /// Applies rule 4 to a connection that may be about to be closed. Returns whether it is the reserved
-  /// one, which it becomes if it works, and its server needs one.
+  /// Applies rule 4 to a connection that may be about to be closed. Returns whether it is the
+  /// reserved one, which it becomes if it works, and its server needs one.
   bool spare_for_holders(Connection& connection) {
     if (connection.duty() != Connection::Duty::none) return connection.is_reserved();
     return reservations_.are_needed() &&

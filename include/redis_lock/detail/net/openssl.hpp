@@ -1,6 +1,7 @@
 #pragma once
 
-// OpenSSL's state for each thread: its error queue, and its cleanup before exit(). Builds without TLS get stubs.
+// OpenSSL's state for each thread: its error queue, and its cleanup before exit(). Builds without
+// TLS get stubs.
 
 #include <atomic>
 #include <chrono>

@@ -1,6 +1,7 @@
 #pragma once
 
-// Builds Replies from the read buffer of hiredis, within the limits on their size and depth. Does no I/O.
+// Builds Replies from the read buffer of hiredis, within the limits on their size and depth. Does
+// no I/O.
 
 #include <hiredis/hiredis.h>
 

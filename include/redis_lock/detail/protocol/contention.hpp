@@ -24,8 +24,8 @@ struct Contention {
   /// True if the Client has released the lock without waiting, and has not read the reply yet. That
   /// release may be about to wake a waiter.
   bool has_unconfirmed_release = false;
-  /// True if the lock has passed to another client while a waiter on a borrowed context was blocked,
-  /// and one short BLPOP would not have been enough for any later acquisition.
+  /// True if the lock has passed to another client while a waiter on a borrowed context was
+  /// blocked, and one short BLPOP would not have been enough for any later acquisition.
   bool was_overtaken = false;
 
   /// Returns whether the lock is hot: the last short_waits_to_become_hot waits were all short. The

@@ -1,6 +1,7 @@
 #pragma once
 
-// Classifies the error replies of Redis, Valkey, Sentinel and Cluster, and converts them to Failures.
+// Classifies the error replies of Redis, Valkey, Sentinel and Cluster, and converts them to
+// Failures.
 
 #include <array>
 #include <string>
@@ -211,8 +212,8 @@ inline constexpr const char* descriptor_limit_message{
     "Too many open files: the process has reached its limit of descriptors (ulimit -n)"};
 
 /// Returns whether a connection failed only because of a limit on the number of connections: the
-/// process has run out of descriptors, or the server has reached its maxclients. Over TLS, a hang-up
-/// is the only sign of that.
+/// process has run out of descriptors, or the server has reached its maxclients. Over TLS, a
+/// hang-up is the only sign of that.
 [[nodiscard]] inline bool is_connection_limit(const Failure& failure) {
   const std::string_view text{failure.what()};
   return failure.kind() == Failure::Kind::hang_up ||

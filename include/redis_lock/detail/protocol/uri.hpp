@@ -91,8 +91,8 @@ class UriParser {
     return authority;
   }
 
-  /// Stores where the servers are. `kind` is the result of read_scheme(). Returns the part of `path`
-  /// that names the database, which may be empty.
+  /// Stores where the servers are. `kind` is the result of read_scheme(). Returns the part of
+  /// `path` that names the database, which may be empty.
   [[nodiscard]] std::string_view read_servers(std::string_view kind, std::string_view authority,
                                               std::string_view path) {
     if (kind == "unix") {
