@@ -202,7 +202,7 @@ TEST_F(CacheCreation, MayChooseTheLifetime) {
   EXPECT_EQ(redis.integer("PTTL", "cache:" + name), -1);
 }
 
-TEST_F(CacheCreation, MayAskTheLock) {
+TEST_F(CacheCreation, ReceivesTheHeldLock) {
   const auto create = [&](Lock& lock) {
     EXPECT_TRUE(lock.owns_lock());
     return lock.id();
