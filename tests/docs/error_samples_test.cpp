@@ -1,10 +1,10 @@
-// The samples of what() in docs/errors.md are what the library says, and each of them is reached here. Left out are a name
-// that cannot be looked up, a full disk, and what has tests of its own: a Unix socket with a full queue (connect_test.cpp) and a
-// system without threads (no_thread_test.cpp).
+// The library produces each message of error_samples.txt, and docs/errors.md quotes only these.
+// The exceptions are a full disk, and a Unix socket with a full backlog (see connect_test.cpp).
 
 #include <atomic>
 #include <cstdlib>
 #include <fstream>
+#include <map>
 #include <regex>
 #include <set>
 #include <stdexcept>
@@ -52,40 +52,56 @@ Endpoint once_at(const Server& server) {
   return endpoint;
 }
 
-/// The page's samples, and which of them no error has been compared with yet.
+/// Returns the messages of error_samples.txt, by the name of the test that provokes them.
+std::map<std::string, std::set<std::string>> samples_by_test() {
+  std::ifstream file{REDIS_LOCK_DOCS "/../tests/docs/error_samples.txt"};
+  std::map<std::string, std::set<std::string>> samples;
+  std::string test;
+  for (std::string line; std::getline(file, line);) {
+    if (line.empty() || line.front() == '#') continue;
+    if (line.front() == '[') {
+      test = line.substr(1, line.size() - 2);
+    } else {
+      samples[test].insert(without_times(line));
+    }
+  }
+  return samples;
+}
+
+/// Returns the messages in the blocks of docs/errors.md, without their explanations.
+std::vector<std::string> samples_in_the_manual() {
+  std::ifstream page{REDIS_LOCK_DOCS "/errors.md"};
+  std::vector<std::string> samples;
+  bool inside = false;
+  for (std::string line; std::getline(page, line);) {
+    if (line.rfind("```", 0) == 0) {
+      inside = line == "```text";
+    } else if (inside && line.rfind("# ", 0) != 0) {
+      samples.push_back(without_times(line));
+    }
+  }
+  return samples;
+}
+
+/// Returns whether `text` equals `sample`, in which a final ellipsis stands for any text.
+bool fits_sample(const std::string& text, const std::string& sample) {
+  const std::string ellipsis = " …";
+  if (!sample.ends_with(ellipsis)) return text == sample;
+  return text.starts_with(sample.substr(0, sample.size() - ellipsis.size()));
+}
+
+/// Fails a test unless it provokes exactly the messages that error_samples.txt lists for it.
 class ErrorSamples : public ::testing::Test {
  protected:
-  ErrorSamples() {
-    std::ifstream page{REDIS_LOCK_DOCS "/errors.md"};
-    bool inside = false;
-    for (std::string line; std::getline(page, line);) {
-      if (line.rfind("```", 0) == 0) {
-        inside = line == "```text";
-      } else if (inside && line.rfind("# ", 0) != 0 && !is_left_out(line)) {
-        samples.insert(without_times(line));
-      }
-    }
-    unseen = samples;
-  }
+  void TearDown() override { EXPECT_THAT(unseen, ::testing::IsEmpty()); }
 
-  static bool is_left_out(const std::string& line) {
-    for (const auto* const words :
-         {"Name or service not known", "Resource temporarily unavailable", "MISCONF"}) {
-      if (line.find(words) != std::string::npos) return true;
-    }
-    return false;
-  }
-
-  /// The page has this message, of an error about `server`: as a whole, its middle, or the beginning of that.
-  void expect_sample(const std::string& message, const Endpoint& server = {}) {
-    const auto at = server.host + ":" + std::to_string(server.port);
-    const auto whole = without_times(replaced(message, at, "redis.example:6379"));
+  /// Expects that this test has a sample for `message`, which is an error about `endpoint`.
+  void expect_sample(const std::string& message, const Endpoint& endpoint = {}) {
+    const auto address = endpoint.host + ":" + std::to_string(endpoint.port);
+    const auto whole = without_times(replaced(message, address, "redis.example:6379"));
     const auto middle = middle_of(whole);
-    const std::string left_out = " …";
     const auto found = std::find_if(samples.begin(), samples.end(), [&](const auto& sample) {
-      const auto end = sample.size() - std::min(sample.size(), left_out.size());
-      return sample == whole || sample == middle ||
-             (sample.substr(end) == left_out && middle.compare(0, end, sample, 0, end) == 0);
+      return sample == whole || fits_sample(middle, sample);
     });
     if (found == samples.end()) {
       ADD_FAILURE() << middle;
@@ -94,13 +110,13 @@ class ErrorSamples : public ::testing::Test {
     }
   }
 
-  /// What lock(), or else the unlock() behind it, says. `meanwhile` is done in between.
+  /// Calls lock(), `meanwhile` and unlock(), and returns the message of the error.
   static std::string locking(
-      Client client, Options options = {}, const std::function<void()>& meanwhile = [] {}) {
+      Client target, Options options = {}, const std::function<void()>& meanwhile = [] {}) {
     std::string said;
     options.on_error = [&said](const Error& error) { said = error.what(); };
     try {
-      Lock lock{std::move(client), name, std::move(options)};
+      Lock lock{std::move(target), name, std::move(options)};
       lock.lock();
       meanwhile();
       lock.unlock();
@@ -110,25 +126,46 @@ class ErrorSamples : public ::testing::Test {
     return said;
   }
 
-  std::set<std::string> samples, unseen;
-};
-
-TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
-  ASSERT_GT(samples.size(), 30U);
+  const std::set<std::string> samples =
+      samples_by_test().at(::testing::UnitTest::GetInstance()->current_test_info()->name());
+  std::set<std::string> unseen = samples;
   RedisServer server{Transport::tcp};
   Redis redis{server.endpoint()};
-  const auto once = server.uri("retry_for=0");
-  const Endpoint gone = Endpoint::parse("redis://127.0.0.1:1?retry_for=0");
-  auto impatient = server.endpoint();
-  impatient.command_timeout = 500ms;
-  const auto at = "127.0.0.1:" + std::to_string(server.endpoint().port);
+  const Client client{server.uri()};
+  const std::string once = server.uri("retry_for=0");
+  const std::string at = address_of(server.endpoint());
+};
 
-  // connection_failed
+TEST(ErrorsPage, QuotesOnlyTestedMessages) {
+  std::set<std::string> tested;
+  for (auto& entry : samples_by_test()) tested.merge(entry.second);
+  const auto quoted = samples_in_the_manual();
+  ASSERT_GT(quoted.size(), 10U);
+  for (const auto& sample : quoted) {
+    if (sample == "Resource temporarily unavailable" || sample.starts_with("MISCONF")) continue;
+    const auto fits = [&](const std::string& text) { return fits_sample(text, sample); };
+    EXPECT_TRUE(std::any_of(tested.begin(), tested.end(), fits)) << sample;
+  }
+}
+
+TEST_F(ErrorSamples, UnreachableServer) {
+  const Endpoint gone = Endpoint::parse("redis://127.0.0.1:1?retry_for=0");
   expect_sample(locking(gone), gone);
   ASSERT_EQ(::setenv("REDIS_URL", "redis://127.0.0.1:1?retry_for=0", 1), 0);
   expect_sample(locking(Endpoint::from_env()), gone);
   expect_sample(locking("unix:///run/redis/none.sock?retry_for=0"));
   expect_sample(locking(replaced(once, "redis://", "rediss://")), server.endpoint());
+  const FakeServer closing{[](std::string&) { return std::optional<std::string>{}; }};
+  auto plain = closing.endpoint();
+  plain.retry_for = 0ms;
+  expect_sample(locking(plain), plain);
+  const FakeServer silent{FakeServer::silence()};
+  auto slow = silent.endpoint();
+  slow.password = "secret";
+  expect_sample(message_of([&] { return Lock{slow, name}.try_lock_for(10ms); }), slow);
+}
+
+TEST_F(ErrorSamples, Quorum) {
   const std::vector<Client> nodes{once, "redis://127.0.0.1:1?retry_for=0",
                                   "redis://127.0.0.1:2?retry_for=0"};
   const auto by_nodes = message_of([&] { QuorumLock{nodes, name}.lock(); });
@@ -146,16 +183,9 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
   }));
   expect_sample(std::regex_replace(by_aliases, std::regex(R"(node \d \([\w.:]+\))"),
                                    "node 2 (b.example:6379)"));  // the one that was asked last
-  const FakeServer closing{[](std::string&) { return std::optional<std::string>{}; }};
-  auto plain = closing.endpoint();
-  plain.retry_for = 0ms;
-  expect_sample(locking(plain), plain);
-  const FakeServer silent{FakeServer::silence()};
-  auto slow = silent.endpoint();
-  slow.password = "secret";
-  expect_sample(message_of([&] { return Lock{slow, name}.try_lock_for(10ms); }), slow);
+}
 
-  // authentication_failed
+TEST_F(ErrorSamples, Credentials) {
   expect_sample(locking("redis://:secret@" + at), server.endpoint());
   {
     const RedisServer closed{Transport::tcp, {"--requirepass", "secret"}, "secret"};
@@ -176,8 +206,10 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
     throw std::runtime_error{"no token"};
   };
   expect_sample(locking(without_token), server.endpoint());
+}
 
-  // a server of a cluster that was replaced, and one that was taken out
+TEST_F(ErrorSamples, ChangedCluster) {
+  // A server with slots has been replaced. A server without slots has left the cluster.
   for (const bool has_slots : {true, false}) {
     std::atomic<int> own_port{0};
     const FakeServer member{FakeServer::each_command([&](const Command& command) -> std::string {
@@ -190,14 +222,9 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
     expect_sample(locking("redis+cluster://" + address_of(member.endpoint()) + "?retry_for=0"),
                   member.endpoint());
   }
+}
 
-  // server_error
-  const FakeServer without_lua{FakeServer::each_command([](const Command& command) -> std::string {
-    if (command.front() == "SET") return "+OK\r\n";
-    if (command.front() == "PTTL") return ":1000\r\n";
-    return "-ERR This instance has Lua scripting support disabled\r\n";
-  })};
-  expect_sample(locking(once_at(without_lua), leased_for(10s)), without_lua.endpoint());
+TEST_F(ErrorSamples, RefusingServer) {
   redis.send({"ACL", "SETUSER", "weak", "reset", "on", ">pw", "~*", "+get"});
   expect_sample(locking("redis://weak:pw@" + at));
   redis.send({"ACL", "SETUSER", "weak", "reset", "on", ">pw", "~other:*", "+@all"});
@@ -214,24 +241,34 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
   redis.command("LPUSH", "lock:" + name, 1);
   expect_sample(locking(once));
   redis.command("DEL", "lock:" + name);
+  redis.command("CONFIG", "SET", "maxclients", 1);
+  expect_sample(locking(once), server.endpoint());
+}
+
+TEST_F(ErrorSamples, WrongKindOfServer) {
+  const FakeServer without_lua{FakeServer::each_command([](const Command& command) -> std::string {
+    if (command.front() == "SET") return "+OK\r\n";
+    if (command.front() == "PTTL") return ":1000\r\n";
+    return "-ERR This instance has Lua scripting support disabled\r\n";
+  })};
+  expect_sample(locking(once_at(without_lua), leased_for(10s)), without_lua.endpoint());
+  const FakeServer speaking_tls{FakeServer::always(std::string("\x15\x03\x01\0\x02\x02\x46", 7))};
+  expect_sample(locking(speaking_tls.endpoint()), speaking_tls.endpoint());
+  const FakeServer http{[](std::string&) { return "<html>"; }};
+  expect_sample(locking(http.endpoint()), http.endpoint());
   expect_sample(locking("redis://" + at + "/99"), server.endpoint());
   expect_sample(locking("redis+sentinel://" + at + "/mymaster?retry_for=0"), server.endpoint());
   expect_sample(locking("redis+cluster://" + at + "?retry_for=0"), server.endpoint());
-  redis.command("CONFIG", "SET", "maxclients", 1);
-  expect_sample(locking(once), server.endpoint());
-  redis.command("CONFIG", "SET", "maxclients", 1000);
-  {
-    const RedisServer node{Transport::tcp, {"--cluster-enabled", "yes"}};
-    Redis{node.endpoint()}.add_slots();
-    std::string said;
-    EXPECT_TRUE(eventually([&] {
-      return (said = locking(node.uri("retry_for=0"))).find("CROSSSLOT") != std::string::npos;
-    }));
-    expect_sample(said);
-  }
+  const RedisServer node{Transport::tcp, {"--cluster-enabled", "yes"}};
+  Redis{node.endpoint()}.add_slots();
+  std::string said;
+  EXPECT_TRUE(eventually([&] {
+    return (said = locking(node.uri("retry_for=0"))).find("CROSSSLOT") != std::string::npos;
+  }));
+  expect_sample(said);
+}
 
-  // lease_lost
-  const Client client{server.uri()};
+TEST_F(ErrorSamples, LostLease) {
   const auto free_it = [&] { Lock{client, name}.reset(); };
   Lock lock{client, name};
   lock.lock();
@@ -246,9 +283,9 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
   expect_sample(locking(client, leased_for(500ms), [] { std::this_thread::sleep_for(600ms); }));
   expect_sample(locking(client, with(&Options::max_hold, 1s, renewed_for(1500ms)),
                         [] { std::this_thread::sleep_for(3s); }));
-  redis.command("DEL", "lock:" + name);
+}
 
-  // the other codes, and mistakes
+TEST_F(ErrorSamples, MistakeInACall) {
   std::string said;
   auto telling = Options{};
   telling.on_error = [&said](const Error& error) { said = error.what(); };
@@ -256,10 +293,6 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
   idle.unlock();
   expect_sample(said);
   expect_sample(message_of([&] { return idle.fencing_token(); }));
-  const FakeServer speaking_tls{FakeServer::always(std::string("\x15\x03\x01\0\x02\x02\x46", 7))};
-  expect_sample(locking(speaking_tls.endpoint()), speaking_tls.endpoint());
-  const FakeServer http{[](std::string&) { return "<html>"; }};
-  expect_sample(locking(http.endpoint()), http.endpoint());
   const auto context = connect_hiredis(server.endpoint());
   freeReplyObject(redisCommand(context.get(), "MULTI"));
   expect_sample(message_of([&] { Lock{context.get(), name}.lock(); }));
@@ -269,6 +302,9 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
   expect_sample(message_of([&] { endless.lock(); }));
   endless.unlock();
   expect_sample(locking(client, with(&Options::replicas, redis_lock::Replicas{1, 100ms})));
+}
+
+TEST_F(ErrorSamples, InvalidSetting) {
   ::unsetenv("REDIS_URL");
   expect_sample(message_of([] { return Endpoint::from_env(); }));
   expect_sample(message_of([&] { return Lock{client, ""}.name(); }));
@@ -277,8 +313,11 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
       message_of([] { return Endpoint::parse("redis://:pass/word@redis.example:6379"); }));
   expect_sample(message_of([] { return Endpoint::parse("redis://h?retry_for=5x"); }));
   expect_sample(message_of([] { return Endpoint::parse("redis://h?ssl_cert_reqs=none"); }));
+}
 
-  // a server that is frozen, and one that is gone
+TEST_F(ErrorSamples, Outage) {
+  auto impatient = server.endpoint();
+  impatient.command_timeout = 500ms;
   expect_sample(locking(impatient, renewed_for(2s), [&] {
     server.pause();
     std::this_thread::sleep_for(3s);
@@ -293,8 +332,6 @@ TEST_F(ErrorSamples, MatchTheMessagesOfTheLibrary) {
   // On a busy machine the end of the lease may cut the last attempt to connect short.
   expect_sample(replaced(by_its_end, "Connection timed out", "Connection refused"),
                 server.endpoint());
-
-  EXPECT_THAT(unseen, ::testing::IsEmpty());
 }
 
 }  // namespace
