@@ -73,7 +73,7 @@ def uncontended_table(with_red_mutex: bool) -> Table:
     ]
 
 
-def contended_table(with_red_mutex: bool, pause_ms: int) -> Table:
+def contended_table(with_red_mutex: bool) -> Table:
     locks = [("Raw lock that polls every 1 ms", "polling 1 ms"),
              ("Raw lock that polls every 10 ms", "polling 10 ms"),
              ("Raw lock that pushes a signal", "floor"),
@@ -83,8 +83,9 @@ def contended_table(with_red_mutex: bool, pause_ms: int) -> Table:
         locks.append(("`RedMutex`", "RedMutex"))
     figures = ("turns_per_second", "longest_wait_ms", "commands_per_turn")
     return [
-        ["lock", "turns per second", "longest wait in ms", "server commands per turn"],
-        *([title, *((figure, f"{name}, pause {pause_ms} ms") for figure in figures)] for title, name in locks),
+        ["lock", "pause in ms", "turns per second", "longest wait in ms", "server commands per turn"],
+        *([title, str(pause_ms), *((figure, f"{name}, pause {pause_ms} ms") for figure in figures)]
+          for pause_ms in (0, 2) for title, name in locks),
     ]
 
 
@@ -169,8 +170,7 @@ def all_tables(with_red_mutex: bool) -> dict[str, Table]:
     """Returns the tables, each under the name of its block in the page."""
     return {
         "uncontended": uncontended_table(with_red_mutex),
-        "contended": contended_table(with_red_mutex, pause_ms=0),
-        "contended with pauses": contended_table(with_red_mutex, pause_ms=2),
+        "contended": contended_table(with_red_mutex),
         "operations": operations_table(),
         "queues": queue_table(),
         "transfers": transfers_table(),
