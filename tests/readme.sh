@@ -75,7 +75,7 @@ times=()
 paste_block README.md 1
 paste_block README.md 2
 mkdir "$system/root/report"
-block README.md cpp 2 >"$system/root/report/report.cpp"
+block README.md cpp 3 >"$system/root/report/report.cpp"
 block README.md cmake 1 >"$system/root/report/CMakeLists.txt"
 paste "cd ~/report"
 paste_block README.md 3
@@ -84,7 +84,7 @@ paste_block README.md 4
 expect_report
 
 paste "cd ~/redis_lock"
-paste_block docs/install.md 3
+paste_block docs/install.md 4
 paste "redis-lock run nightly-report -- echo 'run by redis-lock'"
 
 paste "xargs rm <build/install/install_manifest_dev.txt"

@@ -132,7 +132,7 @@ bool is_free(Fixture& fixture) {
 
 /// Makes a timed call, and returns whether it has acquired. Returns nothing if the server has
 /// stalled at the deadline: the call then throws timed_out, but only after it has waited half a
-/// second for the reply (see docs/delays.md). Any other error, or an earlier one, is rethrown.
+/// second for the reply (see docs/errors.md). Any other error, or an earlier one, is rethrown.
 inline std::optional<bool> unless_stalled(const std::function<bool()>& acquires) {
   const Stopwatch watch;
   try {
