@@ -32,7 +32,8 @@ class WaitReceiver;
 /// library, std::scoped_lock acquires them as a MultiLock does, in the order of their names. With
 /// any other type among them, including a MultiLock or a derived class, it calls std::lock.
 /// **std::lock can starve** while others use the locks, because it waits in the queue of only one
-/// of them.
+/// of them. A file that includes the header of a lock class must do so before it names the class in
+/// `std::scoped_lock<…>`.
 ///
 /// With libc++, std::condition_variable_any ends the process if lock() throws after a wait, for
 /// example because Redis is unreachable. With libstdc++, wait() throws.
@@ -116,9 +117,10 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// Options::on_error (errc::not_owned, errc::lease_lost, or the errors of lock()). Whatever
   /// happens, this object no longer holds the lock afterwards.
   ///
-  /// If Redis is unreachable, the lock becomes free when its lease expires. A QuorumLock releases
-  /// the key on an unreachable node when that node is back, if a copy of the node's Client still
-  /// exists. Otherwise the key expires with the lease.
+  /// If Redis is unreachable, the Client keeps trying in the background, and the lock becomes free
+  /// at the latest when its lease expires. A QuorumLock releases the key on an unreachable node
+  /// when that node is back, if a copy of the node's Client still exists. Otherwise the key expires
+  /// with the lease.
   void unlock() noexcept REDIS_LOCK_RELEASE;
 
   /// Non-throwing overload: sets `error` to the code that lock() would throw, and clears it on

@@ -36,7 +36,7 @@ class Client {
  public:
   /// Checks the endpoint. No I/O: the first operation connects. Throws std::invalid_argument, whose
   /// message names the invalid member. Throws std::logic_error if the process mixes versions of the
-  /// library (docs/install.md).
+  /// library (docs/process.md).
   Client(Endpoint endpoint = {});
   /// Equivalent to Client{Endpoint::parse(uri)}. No I/O. Throws what parse() throws.
   Client(const char* uri);
@@ -66,7 +66,7 @@ class Client {
   /// Use it for every key that you pass to a guarded write, including the `result_key` of
   /// guarded_once(), and for the keys that you read with another Redis client. Do not use it for
   /// the name of a lock, of a Cache value or of a call_once() job: the library adds the namespace
-  /// to these itself.
+  /// to these itself, so you would get another lock.
   ///
   /// On a cluster, a hash tag in `name`, as in `stock:{screws}`, selects the same slot in every
   /// namespace. This function adds no hash tag.

@@ -153,7 +153,7 @@ struct Endpoint {
   /// It may have several parts, as in `shop:staging`. No part may be empty, or be one of the
   /// library's key prefixes, such as `lock`, `cache` or `once`. Braces and invisible characters are
   /// refused too. Clients in different namespaces do not exclude each other: before you change the
-  /// namespace of running programs, read docs/deploying.md.
+  /// namespace of running programs, read docs/migrating.md.
   std::string key_namespace{};
 
   /// Parses a URI. No I/O.

@@ -42,7 +42,9 @@ namespace redis_lock {
 /// the operation throws an Error. Its code depends on how the nodes failed:
 /// errc::connection_failed, errc::timed_out, errc::authentication_failed or errc::server_error.
 /// what() names each node. If an acquisition throws, nothing was acquired, and nothing stays on the
-/// nodes longer than the lease. nodes() shows which nodes are failing.
+/// nodes longer than the lease. nodes() shows which nodes are failing. If the lease expires during
+/// extend(), the error and its code can repeat an earlier failure, even for another lock, of a node
+/// that has recovered but not replied yet.
 ///
 /// **Timeouts.** A node whose reply is needed gets expire/10 or 20 ms, whichever is more, but no
 /// longer than the smallest of all connect_timeout and command_timeout. A distant node gets four

@@ -43,8 +43,8 @@ namespace redis_lock {
 /// that reaches a waiter whose number is too small wakes no other, so waits may last up to 3 s
 /// longer.
 ///
-/// **Options.** `expire` must be finite. `fencing` must be off. `key_prefix` and `signal_prefix`
-/// must have their defaults.
+/// **Options.** `expire` must be finite. `fencing` must be off. `key_prefix`, `signal_prefix` and
+/// `fence_prefix` must have their defaults.
 class REDIS_LOCK_CAPABILITY("mutex") Semaphore : public BasicLock<detail::SingleServer> {
  public:
   /// Checks the arguments. No I/O: the first operation connects. `permits` must be from 1 to 2^31.
