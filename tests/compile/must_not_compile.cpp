@@ -48,6 +48,7 @@ void forget_to_convert_a_number(redis_lock::Lock& lock, unsigned count, const st
   const std::vector<std::string> keys;
   lock.guarded_eval("", keys, {std::to_string(count), id});
   lock.guarded_eval("", keys, {count, id});             // expected-error {{std::to_string}}
+  lock.guarded_eval("", keys, {{count, id}});           // expected-error {{ambiguous}}
   lock.guarded_eval("", {3, "key"});                    // expected-error {{std::to_string}}
   lock.guarded_once("", 1h, "", {"key"}, {count, id});  // expected-error {{std::to_string}}
 }

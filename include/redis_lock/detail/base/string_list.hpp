@@ -13,6 +13,9 @@ namespace redis_lock::detail {
 /// A parameter that accepts whatever a `const std::vector<std::string>&` accepts, but makes the
 /// compiler warn about `{number, text}`. That list looks like two values, but selects the vector's
 /// constructor for `number` copies of `text`.
+///
+/// The deprecated overload is a constructor of this class, because a second guarded_eval() would
+/// make `&Lock::guarded_eval` ambiguous in calls of std::async() and std::bind().
 class StringList : private std::vector<std::string> {
   using Strings = std::vector<std::string>;
 
@@ -21,6 +24,8 @@ class StringList : private std::vector<std::string> {
   StringList() = default;
   /// Refers to `strings`, which must outlive this object.
   StringList(const Strings& strings) noexcept : borrowed_(&strings) {}
+  /// Refuses `{{number, text}}`, whose inner braces would make a vector without a warning.
+  explicit StringList(std::pair<std::size_t, std::string>) = delete;
   /// Accepts an application's type that converts to a vector.
   template <class Other, class = std::enable_if_t<std::is_convertible_v<Other, Strings> &&
                                                   !std::is_base_of_v<Strings, std::decay_t<Other>>>>
