@@ -33,22 +33,17 @@
 namespace redis_lock {
 namespace detail {
 
-/// Checks the sizes of an application's Lua script, which is to run while the lock is held. Throws
-/// std::invalid_argument if a key is longer than size_limit::name, or if the text or an argument is
-/// longer than size_limit::value.
-inline void validate_guarded_script(std::string_view script, const std::vector<std::string>& keys,
-                                    const std::vector<std::string>& arguments) {
-  require_size("script", script, size_limit::value);
-  for (const auto& key : keys) require_size("a key", key, size_limit::name);
-  for (const auto& argument : arguments) require_size("an argument", argument, size_limit::value);
-}
-
-/// Implements guarded_eval() for one or several locks.
+/// Implements guarded_eval() for one or several locks. If `kept` is not null, the call comes from
+/// guarded_once(), and the script's reply is stored.
 template <class State>
 Reply guarded_eval(const std::vector<State*>& locks, std::string_view script,
-                   const StringList& keys, const StringList& arguments) {
-  validate_guarded_script(script, keys.strings(), arguments.strings());
-  return State::evaluate(locks, "guarded_eval", script, keys.strings(), arguments.strings());
+                   const StringList& keys, const StringList& arguments,
+                   const KeptReply* kept = nullptr) {
+  require_size("script", script, size_limit::value);
+  for (const auto& key : keys.strings()) require_size("a key", key, size_limit::name);
+  for (const auto& each : arguments.strings()) require_size("an argument", each, size_limit::value);
+  const auto* const operation = kept ? "guarded_once" : "guarded_eval";
+  return State::evaluate(locks, operation, script, keys.strings(), arguments.strings(), kept);
 }
 
 /// Implements guarded_once() for one or several locks.
@@ -58,10 +53,9 @@ Reply guarded_once(const std::vector<State*>& locks, const std::string& result_k
                    const StringList& arguments) {
   require(ttl > ttl.zero(), "ttl must be positive");
   require_size("result_key", result_key, size_limit::name);
-  validate_guarded_script(script, keys.strings(), arguments.strings());
   const auto expire = std::to_string(clamp_duration(ttl).count());
   const KeptReply kept{result_key, expire};
-  return State::evaluate(locks, "guarded_once", script, keys.strings(), arguments.strings(), &kept);
+  return guarded_eval(locks, script, keys, arguments, &kept);
 }
 
 }  // namespace detail
@@ -76,15 +70,12 @@ template <class Backend>
 std::uint64_t GuardingLock<Backend>::fencing_token() const {
   const auto lease = this->state().latest_lease();
   if (lease && lease->fencing_token != 0) return lease->fencing_token;
-  if (this->state().options().fencing) {
-    throw detail::error_of("fencing_token", this->name(),
-                           {errc::not_owned, "it was not acquired with fencing"});
-  }
-  // The lock may well be held, so replace the whole message, which would end with the code's text.
+  // std::system_error appends the code's text, "the lock is not held", which may be untrue here.
+  // Assigning to the base class replaces the whole message, and keeps the code.
   Error error{errc::not_owned, {}};
   static_cast<std::runtime_error&>(error) =
       std::runtime_error{detail::error_prefix("fencing_token", this->name()) +
-                         "it was not acquired with fencing: set Options::fencing"};
+                         "it was not acquired with fencing: set Options::fencing, then lock it"};
   throw Error{error};
 }
 
