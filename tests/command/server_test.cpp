@@ -62,15 +62,26 @@ TEST_F(ServerOfCommand, IsReadFromAnEnvFile) {
 }
 
 TEST_F(ServerOfCommand, SkipsLinesThatOnlyMentionTheVariable) {
-  for (const auto* line :
-       {";REDIS_URL=old", " ; REDIS_URL=\"old", ";gopher://old", "// REDIS_URL=old",
-        "echo \"REDIS_URL=$REDIS_URL\"", "echo $(date) REDIS_URL=$REDIS_URL >&2",
-        "echo export REDIS_URL=x", "printf 'a; REDIS_URL=%s' x",
-        "if [ \"$A\" = 1 ]; then echo REDIS_URL=x; fi", "A=1 env B=2 REDIS_URL=x true",
-        "grep -q \"REDIS_URL=\" file", "NOTE=do not change REDIS_URL=x",
-        "export A=1 B='-e REDIS_URL=x'", "ARGS=(REDIS_URL=x)", "A= \"REDIS_URL=x\"",
-        "$ECHO \"REDIS_URL=x\"", "true # a; REDIS_URL=x",
-        "A=\"a; REDIS_URL=x\nb\"; echo REDIS_URL=x"}) {
+  for (const auto* line : {";REDIS_URL=old",
+                           " ; REDIS_URL=\"old",
+                           ";gopher://old",
+                           "// REDIS_URL=old",
+                           "echo \"REDIS_URL=$REDIS_URL\"",
+                           "echo $(date) REDIS_URL=$REDIS_URL >&2",
+                           "echo export REDIS_URL=x",
+                           "printf 'a; REDIS_URL=%s' x",
+                           "if [ \"$A\" = 1 ]; then echo REDIS_URL=x; fi",
+                           "A=1 env B=2 REDIS_URL=x true",
+                           "grep -q \"REDIS_URL=\" file",
+                           "NOTE=do not change REDIS_URL=x",
+                           "export A=1 B='-e REDIS_URL=x'",
+                           "ARGS=(REDIS_URL=x)",
+                           "A= \"REDIS_URL=x\"",
+                           "$ECHO \"REDIS_URL=x\"",
+                           "true # a; REDIS_URL=x",
+                           "\"$BIN/log\" REDIS_URL=x",
+                           "${BIN}/log REDIS_URL=x",
+                           "A=\"a; REDIS_URL=x\nb\"; echo REDIS_URL=x"}) {
     std::ofstream{file("env")} << line << "\nREDIS_URL=" << server.uri() << '\n' << line;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}, "gopher://x"), 0) << line << err();
   }
@@ -84,7 +95,7 @@ TEST_F(ServerOfCommand, RefusesAssignmentsThatOnlyAShellUnderstands) {
         "> log 2>&1 REDIS_URL=x", "\\export REDIS_URL=x", "export A \"REDIS_URL=x\"",
         "eval 'A=1; REDIS_URL=x'", "export $(echo REDIS_URL=x)",
         "A=$(echo a b) B=a\\ b REDIS_URL=x", "A=${B:-one two} REDIS_URL=x",
-        "A='a\nb' REDIS_URL=x"}) {
+        "A=${B:-one ${C} three} REDIS_URL=x", "A='a\nb' REDIS_URL=x"}) {
     std::ofstream{file("env")} << "REDIS_URL=" << server.uri() << '\n' << line;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64) << line;
     EXPECT_THAT(err(), HasSubstr("a shell would read")) << line;

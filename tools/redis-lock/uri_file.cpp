@@ -90,10 +90,10 @@ std::size_t closing_quote(std::string_view text, char quote) {
 constexpr std::string_view shell_operators = ";&|()";
 
 /// Returns the operator or the word with which a non-empty, unindented line of a shell script
-/// begins. Quoted text, `$(...)` and the target of a redirection belong to the word.
+/// begins. Quoted text, `$(...)`, `${...}` and the target of a redirection belong to the word.
 std::string_view first_shell_word(std::string_view line) {
   if (shell_operators.find(line.front()) != line.npos) return line.substr(0, 1);
-  int open_parentheses = 0;
+  int open_brackets = 0;
   for (std::size_t i = 0; i < line.size(); ++i) {
     const char c = line[i];
     if (c == '\\') {
@@ -102,10 +102,10 @@ std::string_view first_shell_word(std::string_view line) {
       if (const auto end = closing_quote(line.substr(i + 1), c); end != line.npos) i += end + 1;
     } else if (c == '<' || c == '>') {
       i = std::min(line.find_first_not_of(" \t&", i + 1), line.size()) - 1;
-    } else if (c == '(') {
-      ++open_parentheses;
-    } else if (open_parentheses > 0) {
-      if (c == ')') --open_parentheses;
+    } else if (c == '(' || line.substr(i).starts_with("${")) {
+      ++open_brackets;
+    } else if (open_brackets > 0) {
+      if (c == ')' || c == '}') --open_brackets;
     } else if (c == ' ' || c == '\t' || shell_operators.find(c) != line.npos) {
       return line.substr(0, i);
     }
@@ -127,7 +127,7 @@ bool may_assign_uri(std::string_view line) {
   const auto is_among = [](std::string_view word, std::initializer_list<std::string_view> words) {
     return std::ranges::find(words, word) != words.end();
   };
-  std::string_view command;  // empty until the name of the current command has been read
+  std::string command;  // empty until the name of the current command has been read
   for (line = unindented(line); !line.empty() && line.front() != '#'; line = unindented(line)) {
     const auto word = first_shell_word(line);
     line.remove_prefix(word.size());
@@ -137,15 +137,15 @@ bool may_assign_uri(std::string_view line) {
             : is_among(command, {"export", "readonly", "declare", "typeset", "local", "eval"});
     if (can_assign && is_uri_assignment(word)) return true;
     if (command == "eval" && may_assign_uri(without_blanks_and_quotes(word))) return true;
-    // Assignments, redirections and keywords precede the name of a command. A word with quotes or
-    // braces may be the rest of an assignment, as in `A=${B:-one two}`.
-    const bool may_precede_command = word.find_first_of("=<>'\"\\}") != word.npos ||
+    // Assignments, redirections and keywords precede the name of a command.
+    const bool may_precede_command = word.find_first_of("=<>") != word.npos ||
                                      is_among(word, {"if", "then", "elif", "else", "while", "until",
                                                      "do", "!", "time", "command", "builtin"});
     if (shell_operators.find(word.front()) != word.npos || word.ends_with('{')) {
-      command = {};
+      command.clear();
     } else if (command.empty() && !may_precede_command) {
       command = word;
+      std::erase_if(command, [](char c) { return c == '"' || c == '\'' || c == '\\'; });
     }
   }
   return false;
