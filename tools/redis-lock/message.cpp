@@ -109,7 +109,8 @@ std::string_view credentials_of(std::string_view uri, std::size_t scheme_end) {
 /// ends. Both positions are 0 if there is no secret.
 ///
 /// The library shortens a long name in its messages, so the first part of a secret counts if "..."
-/// follows it. A long first part always counts, so that the caller never compares it again.
+/// follows it. A match of 64 bytes or more always counts, because comparing it again from each
+/// later position would take quadratic time.
 std::pair<std::size_t, std::size_t> secret_at(std::string_view text) {
   constexpr std::size_t long_part = 64;
   std::pair<std::size_t, std::size_t> found;

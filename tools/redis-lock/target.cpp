@@ -19,7 +19,8 @@ namespace {
 
 /// Returns a function for Endpoint::credentials that reads the file again. A deployment may remove
 /// or rewrite the file while a job runs, which must not cost the job its lock. So if the file is
-/// unusable, the function warns once, and returns the last good credentials, at first `initial`.
+/// unusable, the function warns once, and returns the last good credentials. `initial` holds the
+/// credentials that the file had at the start.
 auto credentials_from_file(const std::string& path, redis_lock::Credentials initial) {
   struct State {
     std::mutex mutex;

@@ -241,8 +241,8 @@ inline constexpr KeptReply idempotent_script{};
 }
 
 /// Sends a command from guarded_call(), and returns the script's reply. If an id does not hold its
-/// lock, calls `on_lost` with the index that the server reports and a LossReason, and returns
-/// nothing.
+/// lock, calls `on_lost` with that lock's index and a LossReason, and returns nothing. The index
+/// comes from the server, and may be out of range.
 ///
 /// If the connection fails after the script may have run, throws a final Failure, so that the
 /// script is not sent again. If `is_kept` is true, resending is safe, and the original Failure is
