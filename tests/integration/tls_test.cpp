@@ -35,6 +35,14 @@ TEST_F(OverTls, AClusterIsDiscoveredAndItsCertificateIsChecked) {
   EXPECT_THAT(refusal(endpoint), HasSubstr("certificate"));
 }
 
+TEST_F(OverTls, ErrorsMaskAPasswordAfterAWrongSeparator) {
+  auto wrong = endpoint();
+  wrong.tls->server_name = "host,password=sesame";
+  EXPECT_THAT(refusal(wrong), HasSubstr("host,password=***\""));
+  wrong.tls->ca_file = "/missing,password=sesame";
+  EXPECT_THAT(refusal(wrong), HasSubstr("/missing,password=***\""));
+}
+
 TEST_F(OverTls, AMasterAtItsMaxclientsStillServesTheOpenConnections) {
   auto arguments = shows(own, authority);
   arguments.insert(arguments.end(), {"--cluster-enabled", "yes", "--tls-cluster", "yes"});

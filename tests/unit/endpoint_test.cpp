@@ -397,6 +397,24 @@ TEST(MalformedUri, NeverShowsItsPasswordWhateverIsCutOrInserted) {
   }
 }
 
+/// Returns the error that refuses `uri`. If the URI is valid, returns the names that later errors
+/// can quote.
+std::string quotable_text(const std::string& uri) {
+  namespace detail = redis_lock::detail;
+  try {
+    const auto endpoint = Endpoint::parse(uri);
+    const auto tls = endpoint.tls.value_or(redis_lock::Tls{});
+    auto text = detail::text_of(endpoint) + detail::path_without_password(tls.ca_file) +
+                detail::without_misplaced_password(tls.server_name);
+    for (const auto& address : endpoint.cluster) text += detail::text_of(address);
+    if (endpoint.sentinel)
+      text += detail::without_misplaced_password(endpoint.sentinel->master_name);
+    return text;
+  } catch (const std::invalid_argument& error) {
+    return error.what();
+  }
+}
+
 TEST(MalformedUri, HasAPasswordAfterAWrongSeparator) {
   for (const std::string head :
        {"redis://h", "redis://h/0", "redis://ann:pw@h/0", "h", "unix:///s", "redis+cluster://h,i",
@@ -407,15 +425,17 @@ TEST(MalformedUri, HasAPasswordAfterAWrongSeparator) {
       for (const auto* name : {"sentinel_password=", "password=", "Password="}) {
         for (const auto* password : {"sesame", "a@sesame", "sesame@a", "a/sesame", "sesame:1",
                                      "a&sesame=", "a?sesame=", "sesame%"}) {
-          const auto uri = head + separator + name + password;
-          ASSERT_THAT(complaint(uri), AllOf(HasSubstr("malformed"), Not(HasSubstr("sesame"))))
-              << uri;
+          auto uri = head + separator + name + password;
+          // Without a path or query, the '@' must be encoded. Otherwise the URI is a valid
+          // user@host, and errors name the host.
+          const auto at = uri.find("@sesame");
+          if (at < uri.find_first_of("/?", uri.find("//") + 2) && head != "h")
+            uri.replace(at, 1, "%40");
+          ASSERT_THAT(quotable_text(uri), Not(HasSubstr("sesame"))) << uri;
         }
       }
     }
   }
-  EXPECT_THAT(complaint("redis+sentinel://h/m&sentinel_password=x"),
-              HasSubstr("'?' before the first parameter"));
   EXPECT_THAT(complaint("redis://h?password=x"), HasSubstr("\"password\"; known are"));
   EXPECT_EQ(parsed("redis+sentinel://:password=@h/passwords&a=b?sentinel_password=password="),
             "password=password= sentinels <h>26379 master=passwords&a=b password=password= ");
@@ -432,12 +452,21 @@ TEST(MalformedUri, NeverShowsTheSentinelsPasswordWhateverIsMistyped) {
   }
 }
 
+TEST(Secrets, DoNotMakeANameInvalid) {
+  EXPECT_EQ(Endpoint::parse("unix:///password=no/s").unix_socket, "/password=no/s");
+  EXPECT_EQ(Endpoint::parse("redis://password=1:pw@h").username, "password=1");
+  EXPECT_EQ(Endpoint::parse("redis+sentinel://h/password=no").sentinel->master_name, "password=no");
+  EXPECT_EQ(Endpoint::parse("rediss://h?key_file=/password=no").tls->key_file, "/password=no");
+  EXPECT_EQ(Endpoint::parse("redis+cluster://h,password=").cluster.front().host, "h");
+}
+
 TEST(Secrets, AreRemovedFromTheNameOfAServer) {
   for (const auto& [uri, shown] : Uris{{"redis://h&auth=sesame", "h&***:6379"},
                                        {"redis://h -a sesame", "h ***:6379"},
                                        {"redis://ann%3Asesame%40h", "[***]:6379"},
                                        {"unix:///ann:sesame@/s", "***"},
                                        {"unix:///s&pass=sesame", "/s&***"},
+                                       {"unix:///R&D/1.sock", "/R&D/1.sock"},
                                        {"unix:///a b/c=d/redis@1", "/a b/c=d/redis@1"},
                                        {"redis://[fe80::1%25lo]", "[fe80::1%lo]:6379"}})
     EXPECT_EQ(redis_lock::detail::text_of(Endpoint::parse(uri)), shown);

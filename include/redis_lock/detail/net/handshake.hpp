@@ -19,6 +19,7 @@
 #include <redis_lock/detail/net/openssl.hpp>
 #include <redis_lock/detail/net/socket_connector.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/reply.hpp>
@@ -121,7 +122,8 @@ using TlsSettings = std::shared_ptr<SSL_CTX>;
   clear_openssl_errors();
   TlsSettings settings{::SSL_CTX_new(::TLS_client_method()), SslFreer{}};
   const auto require = [](bool good, const char* what, const std::string& file = {}) {
-    if (!good) throw tls_failure(file.empty() ? what : what + (" \"" + file + '"'));
+    if (!good)
+      throw tls_failure(file.empty() ? what : what + (" \"" + path_without_password(file) + '"'));
   };
   require(settings != nullptr, "no OpenSSL");
   auto* const context = settings.get();
@@ -178,8 +180,9 @@ using TlsSettings = std::shared_ptr<SSL_CTX>;
   const auto verdict = ::SSL_get_verify_result(&session);
   const auto complaint = take_openssl_error();
   if (::SSL_get_verify_mode(&session) != SSL_VERIFY_NONE && verdict != X509_V_OK) {
-    return {errc::connection_failed, "TLS: the certificate of \"" + name + "\" was refused: " +
-                                         ::X509_verify_cert_error_string(verdict)};
+    return {errc::connection_failed,
+            "TLS: the certificate of \"" + without_misplaced_password(name) +
+                "\" was refused: " + ::X509_verify_cert_error_string(verdict)};
   }
   if (complaint.from_peer) return failure_of(complaint);
   if (!complaint.text.empty() && !complaint.hung_up) {
@@ -215,7 +218,7 @@ class TlsHandshake : Pinned {
     owned_session_.reset(::SSL_new(settings.get()));
     session_ = owned_session_.get();
     if (!owned_session_ || !expect_server(*owned_session_, server_name_))
-      throw tls_failure("server_name \"" + server_name_ + '"');
+      throw tls_failure("server_name \"" + without_misplaced_password(server_name_) + '"');
     system::set_blocking(context.fd, false);
     context.flags &= ~REDIS_BLOCK;
   }

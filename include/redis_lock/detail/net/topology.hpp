@@ -234,12 +234,18 @@ class Topology : Pinned {
                     Failure::Kind::transient};
     }
     constexpr auto command = "SENTINEL get-master-addr-by-name";
-    const auto& master = replies.front();
+    const auto& name = endpoint_.sentinel->master_name;
+    const auto shown_name = without_misplaced_password(name);
+    auto master = replies.front();
+    if (master.is_error() && shown_name != name) {
+      // A server that is not a sentinel quotes the name, so mask the name like a password.
+      Endpoint secrets;
+      secrets.password = name;
+      master.text = without_secrets(master.text, secrets);
+    }
     if (master.is_nil()) {
       // If the name has worked before, the sentinel is probably just being reconfigured.
-      throw Failure{errc::server_error,
-                    "it knows no master of the name \"" +
-                        without_misplaced_password(endpoint_.sentinel->master_name) + '"',
+      throw Failure{errc::server_error, "it knows no master of the name \"" + shown_name + '"',
                     has_reached_a_master_ ? Failure::Kind::transient : Failure::Kind::final};
     }
     expect_reply(master, master.kind == Reply::Kind::array, command);

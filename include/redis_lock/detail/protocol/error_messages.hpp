@@ -50,7 +50,7 @@ auto with_error_context(std::string_view operation, std::string_view name, const
 /// Returns the socket path or "host:port" of an endpoint that is a single server.
 [[nodiscard]] inline std::string text_of(const Endpoint& endpoint) {
   return endpoint.unix_socket.empty() ? text_of(Address{endpoint.host, endpoint.port})
-                                      : without_misplaced_password(endpoint.unix_socket, "&;?");
+                                      : path_without_password(endpoint.unix_socket);
 }
 
 /// Returns " (from <origin>)", to append to a server's address in a message. Returns an empty

@@ -23,6 +23,13 @@ namespace redis_lock::detail {
   return text.substr(0, prefix.size()) == prefix;
 }
 
+/// Returns whether `text` contains `lower_case`, ignoring the case of ASCII letters.
+[[nodiscard]] inline bool contains_in_any_case(std::string_view text, std::string_view lower_case) {
+  std::string lowered;
+  for (const char c : text) lowered += c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
+  return lowered.find(lower_case) != lowered.npos;
+}
+
 /// Splits `text` at each `separator`. Empty parts are included, so there is always at least one.
 [[nodiscard]] inline std::vector<std::string_view> parts_of(std::string_view text, char separator) {
   std::vector<std::string_view> parts;
@@ -104,7 +111,8 @@ inline constexpr const char* duration_forms =
   if (invisible_prefix_size(text) > 0) return 0;
   using Range = std::pair<std::string_view, std::string_view>;
   const auto continues = [](char byte) { return (byte & 0xc0) == 0x80; };
-  // The ranges leave out overlong forms and surrogates (RFC 3629), and the invisible tags.
+  // The ranges leave out overlong forms and surrogates (RFC 3629), and everything from U+E0000
+  // on, where Unicode has only invisible and private characters.
   for (const auto& [first, last] :
        {Range{" ", "~"}, Range{"\xc2\x80", "\xdf\xbf"}, Range{"\xe0\xa0\x80", "\xed\x9f\xbf"},
         Range{"\xee\x80\x80", "\xef\xbf\xbf"}, Range{"\xf0\x90\x80\x80", "\xf3\x9f\xbf\xbf"}}) {
@@ -130,14 +138,22 @@ inline constexpr const char* duration_forms =
   return shown;
 }
 
-/// Returns a host, a path or the name of a master for a message. A mistake in a URI can put
-/// credentials or parameters into such a name. So a name that contains `user:password@` is masked
-/// completely, and any other name after the first of the `separators`.
+/// Returns a host or the name of a master for a message. A mistake in a URI can put credentials or
+/// parameters into such a name. So a name that contains `user:password@` becomes "***". In any
+/// other name, "***" replaces the text after the first of the `separators`.
 [[nodiscard]] inline std::string without_misplaced_password(std::string_view name,
                                                             const char* separators = "&;?= ") {
   if (name.find('@', name.find(':')) != name.npos) return "***";
   const auto end = name.find_first_of(separators);
   return end == name.npos ? visible_text(name) : visible_text(name.substr(0, end + 1)) + "***";
+}
+
+/// Returns a path for a message, like without_misplaced_password(). A real path may contain
+/// separators, as in `/R&D/redis.sock`, so they count only if the path seems to hold a parameter.
+[[nodiscard]] inline std::string path_without_password(std::string_view path) {
+  const bool has_parameter = path.find_first_of("=:", path.find_first_of("&;?")) != path.npos ||
+                             contains_in_any_case(path, "password");
+  return without_misplaced_password(path, has_parameter ? "&;?=" : "");
 }
 
 /// Returns a URI without what may surround it in a file or a message: spaces, line ends, other

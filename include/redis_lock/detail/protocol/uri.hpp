@@ -85,7 +85,7 @@ class UriParser {
     if (const auto at = authority.rfind('@'); at != std::string_view::npos) {
       auto user = authority.substr(0, at);
       endpoint_.password = percent_decode(split_off(user, ':'), "password");
-      endpoint_.username = decode_name(user, "user name");
+      endpoint_.username = percent_decode(user, "user name");
       authority.remove_prefix(at + 1);
     }
     return authority;
@@ -98,7 +98,7 @@ class UriParser {
     if (kind == "unix") {
       if (!authority.empty()) fail("a Unix socket has no host: write unix:///path");
       if (path.empty()) fail("the path of the Unix socket is missing");
-      endpoint_.unix_socket = '/' + decode_name(path, "path");
+      endpoint_.unix_socket = '/' + percent_decode(path, "path");
       return {};
     }
     if (kind == "sentinel") {
@@ -107,7 +107,7 @@ class UriParser {
       auto name = path;
       path = split_off(name, '/');
       if (name.empty()) fail("the name of the master is missing");
-      sentinel.master_name = decode_name(name, "name of the master");
+      sentinel.master_name = percent_decode(name, "name of the master");
     } else if (kind == "cluster") {
       endpoint_.cluster = parse_addresses(authority, endpoint_.port);
     } else {
@@ -220,27 +220,6 @@ class UriParser {
     return decoded;
   }
 
-  /// Decodes a name like percent_decode(). Also throws MalformedUri if the name has swallowed a
-  /// password, as in `mymaster&sentinel_password=x`. Errors of servers and of TLS would quote it.
-  [[nodiscard]] std::string decode_name(std::string_view text, const std::string& what) const {
-    auto name = percent_decode(text, what);
-    if (contains_in_any_case(name, "password=")) {
-      fail(what +
-           ": it contains a password; write user:password@ before the host, '?' before the first "
-           "parameter, and '&' before the others");
-    }
-    return name;
-  }
-
-  /// Returns whether `text` contains `lower_case`, ignoring the case of ASCII letters.
-  [[nodiscard]] static bool contains_in_any_case(std::string_view text,
-                                                 std::string_view lower_case) {
-    std::string lowered;
-    for (const char c : text)
-      lowered += c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
-    return lowered.find(lower_case) != lowered.npos;
-  }
-
   /// Parses all of `text` as a non-negative number. `what` names the part in an error message.
   /// Throws MalformedUri if `text` is not such a number, or does not fit into Number.
   template <class Number>
@@ -270,7 +249,7 @@ class UriParser {
       text.remove_prefix(host.size());
     }
     if (host.empty()) fail("the host is missing");
-    Address address{decode_name(host, "host"), default_port};
+    Address address{percent_decode(host, "host"), default_port};
     if (text.empty()) return address;
     address.port = parse_number<std::uint16_t>(text.substr(1), "port");
     if (address.port == 0) fail("port must not be 0");
@@ -391,8 +370,7 @@ class UriParser {
   void read_parameter(const Parameter& parameter, std::string_view value) {
     const std::string name{parameter.name};
     if (parameter.text_field) {
-      const bool is_for_tls = name == "server_name" || name.find("_file") != name.npos;
-      *parameter.text_field = is_for_tls ? decode_name(value, name) : percent_decode(value, name);
+      *parameter.text_field = percent_decode(value, name);
     } else if (parameter.duration_field) {
       const auto time = duration_of(value, "ms");
       if (!time) fail(name + " must be " + duration_forms + "; a number alone is milliseconds");
@@ -425,7 +403,8 @@ class UriParser {
     const bool is_word = name.find_first_not_of(letters) == name.npos;
     const bool is_before_host = uri_.find('@', uri_.find('?')) != uri_.npos;
     if (name.empty() || !is_word || !has_value || is_before_host) return {};
-    // A name that only ends with "password" is safe, so its last letter is left out of the search.
+    // Any text after the word "password" may be a secret. The search stops before the last letter
+    // of `name`, so that a parameter that is itself called `password` is still quoted.
     const auto last_letter = static_cast<std::size_t>(&name.back() - uri_.data());
     if (contains_in_any_case(uri_.substr(0, last_letter), "password")) return {};
     return ", \"" + std::string(name) + '"';
