@@ -215,7 +215,23 @@ TEST_F(ReservedConnection, IsKeptFromTheGrantOn) {
   }
 }
 
-/// Otherwise the other call would reserve its new connection, which the server never accepts.
+TEST_F(ReservedConnection, IsKeptAfterAWaitAtMaxclients) {
+  Lock lock{server.uri("retry_for=0&command_timeout=10s"), "busy", leased_for(60s)};
+  allow_connections(1);
+  auto wait = in_background([&] { return lock.try_lock_for(60s); });
+  EXPECT_TRUE(eventually([&] { return redis.info("rejected_connections") > 0; }));
+  redis.say("DEL lock:busy");
+  redis.say("LPUSH lock-signal:busy 1");
+  ASSERT_TRUE(wait.get());
+  allow_connections(0);
+  redis.say("CONFIG SET min-replicas-to-write 1");
+  EXPECT_THROW(lock.guarded_set("result", "1"), Error);
+  redis.say("CONFIG SET min-replicas-to-write 0");
+  EXPECT_NO_THROW(lock.extend());
+}
+
+/// While the holder uses its only connection, another call opens one that the server never accepts.
+/// That new connection must not become the reserved one.
 TEST_F(ReservedConnection, IsTheOneThatTheHolderIsUsing) {
   const FakeServer silent{FakeServer::silence()};
   Proxy balancer{server.endpoint()};

@@ -170,6 +170,17 @@ TEST_F(PoolRules, ANewConnectionReplacesOneIdleConnectionButNotTheReservedOne) {
   EXPECT_TRUE(has_idle(Choice::reserved));
 }
 
+TEST_F(PoolRules, AWorkingConnectionReplacesAReservedOneThatWasRefused) {
+  const auto hold = pool.count_held_lock();
+  const auto working = open_working();
+  auto unused = open_silent();
+  ASSERT_TRUE(pool.reserve_if_needed(*unused));
+  pool.give_back(std::move(unused));
+  EXPECT_FALSE(pool.reserve_if_needed(*working));
+  sockets.back().peer_sends("-ERR max number of clients reached\r\n");
+  EXPECT_TRUE(pool.reserve_if_needed(*working));
+}
+
 TEST_F(PoolRules, AHolderKeepsItsLastConnectionWhenRoomIsMade) {
   const auto hold = pool.count_held_lock();
   for (int i = 0; i < 2; ++i) pool.give_back(open_working());

@@ -222,7 +222,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// the connection back, and find another.
   bool reserve_if_needed(Connection& connection) {
     connection.set_owner(*this);
-    if (!reservations_.reserve(connection)) return false;
+    if (!lacks_reserved(connection.server()) || !reservations_.reserve(connection)) return false;
     mark_in_use(connection);
     return true;
   }
@@ -385,14 +385,25 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
 
   // The reserved connection.
 
+  /// Returns whether the Client needs a reserved connection to `server`, and has none.
+  ///
+  /// A wait opens the reserved connection without using it, so a server at its maxclients may have
+  /// refused it unnoticed. Such a connection is closed here, so that a working one can replace it.
+  [[nodiscard]] bool lacks_reserved(const Address& server) {
+    if (!reservations_.are_needed()) return false;
+    auto unused = check_reserved(idle_.take([&](const Connection& one) {
+      return one.is_reserved() && !one.has_replied() && one.server() == server;
+    }));
+    if (unused.connection) put_back(std::move(unused));
+    return !reservations_.has_reserved_connection(server);
+  }
   /// Applies rule 4 to a connection that may be about to be closed. Returns whether it is the
   /// reserved one, which it becomes if it works, and its server needs one.
   bool spare_for_holders(Connection& connection) {
     if (connection.duty() != Connection::Duty::none) return connection.is_reserved();
-    return reservations_.are_needed() &&
-           !reservations_.has_reserved_connection(connection.server()) &&
-           !connection.is_ask_target() && connection.usable() &&
-           is_open_after_reading(connection) && reserve_if_needed(connection);
+    return lacks_reserved(connection.server()) && !connection.is_ask_target() &&
+           connection.usable() && is_open_after_reading(connection) &&
+           reserve_if_needed(connection);
   }
   /// Counts one held lock less. After the last one, `max_idle` applies to all connections again.
   void end_hold() noexcept try {
@@ -419,12 +430,15 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     mark_in_use(*idle.connection);
     return std::move(idle.connection);
   }
-  /// Takes the reserved connection to `server` if it is idle and still sound. It may never have
-  /// been used, so this reads whatever has arrived: a server at its maxclients limit sends an
-  /// unsolicited error, and TLS sends session tickets.
+  /// Takes the reserved connection to `server` if it is idle and still sound.
   [[nodiscard]] Idle take_checked_reserved(const Address& server) {
-    auto idle = idle_.take(
-        [&](const Connection& one) { return one.is_reserved() && one.server() == server; });
+    return check_reserved(idle_.take(
+        [&](const Connection& one) { return one.is_reserved() && one.server() == server; }));
+  }
+  /// Returns `idle` if its reserved connection is sound. Otherwise closes the connection, and
+  /// returns none. It may never have been used, so this reads whatever has arrived: a server at its
+  /// maxclients limit sends an unsolicited error, and TLS sends session tickets.
+  [[nodiscard]] Idle check_reserved(Idle idle) {
     if (!idle.connection) return idle;
     auto& reserved = *idle.connection;
     try {
