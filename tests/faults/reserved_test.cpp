@@ -263,6 +263,19 @@ TEST_F(ReservedConnection, IsNotTakenByAQuorumLock) {
   EXPECT_FALSE(redis.exists("lock:quorum"));
 }
 
+TEST_F(ReservedConnection, IsNotTakenFromAHeldQuorumLock) {
+  const RedisServer second, third;
+  Redis{third.endpoint()}.say("SET lock:quorum somebody");  // so the first node is needed
+  const Client client{server.uri("command_timeout=10s")};
+  allow_connections(1);
+  QuorumLock quorum{{client, Client{second.uri()}, Client{third.uri()}}, "quorum", leased_for(60s)};
+  quorum.lock();
+  Lock held{client, "held", leased_for(60s)};
+  held.lock();
+  EXPECT_NO_THROW(quorum.extend());
+  EXPECT_NO_THROW(held.extend());
+}
+
 /// The stall is far shorter than command_timeout. It cuts off a short call, and a renewal.
 TEST_F(ReservedConnection, OutlivesTimeoutsThatDeadlinesBringForward) {
   const Client client{server.uri("command_timeout=60s")};

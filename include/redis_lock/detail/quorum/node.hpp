@@ -115,7 +115,11 @@ class Node : Pinned {
   /// Returns an unused connection, or null if there is none. Set `replaces` if the caller's last
   /// connection has timed out: a new connection is then preferred, because the idle ones may be
   /// dead, too.
-  [[nodiscard]] std::unique_ptr<Connection> take_connection(bool replaces) {
+  ///
+  /// If the Client also holds a Lock, one connection is first reserved for that Lock. Set
+  /// `is_for_holder` to skip that step: a held QuorumLock needs the last connection just as much,
+  /// and never blocks it.
+  [[nodiscard]] std::unique_ptr<Connection> take_connection(bool replaces, bool is_for_holder) {
     if (auto late = has_overdue_connection_ ? take_recovered_connection() : nullptr) return late;
     if (auto opened = replaces ? take_new_connection() : nullptr) return opened;
     while (!is_unresponsive_) {
@@ -123,7 +127,7 @@ class Node : Pinned {
       if (!idle) break;
       if (is_overdue_after_reading(*idle)) {
         set_aside_overdue_connection(std::move(idle));
-      } else if (pool_.reserve_if_needed(*idle)) {  // for a Lock that the same Client holds
+      } else if (!is_for_holder && pool_.reserve_if_needed(*idle)) {
         pool_.give_back(std::move(idle));
       } else {
         idle->set_observer(health_);

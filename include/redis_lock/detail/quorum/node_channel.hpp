@@ -102,12 +102,13 @@ class NodeChannel {
   /// Takes a connection from the node if the channel has none, or starts opening one. Does not
   /// block. Returns `open` if requests can be sent now. Otherwise returns `connecting` if a
   /// connection is expected soon, `slow` if it may take long, and `down` if none is expected.
-  [[nodiscard]] Reachability connect(Time now) {
+  /// Node::take_connection() describes `is_for_holder`.
+  [[nodiscard]] Reachability connect(Time now, bool is_for_holder = false) {
     if (has_timed_out_) {  // the connection may be dead although the node is healthy
       return_connection(true);
       reconnect_deadline_ = now + std::max(min_request_timeout_, max_healthy_connect_time());
     }
-    if (!connection_ && now >= next_connect_at_) take_or_request_connection(now);
+    if (!connection_ && now >= next_connect_at_) take_or_request_connection(now, is_for_holder);
     if (connection_) return Reachability::open;
     if (connect_state_ == State::backing_off || reconnect_deadline_ == Time::min())
       return Reachability::down;
@@ -298,8 +299,8 @@ class NodeChannel {
   }
 
   /// Takes an idle connection from the node, or asks the node to open one.
-  void take_or_request_connection(Time now) {
-    connection_ = node.take_connection(reconnect_deadline_ != never);
+  void take_or_request_connection(Time now, bool is_for_holder) {
+    connection_ = node.take_connection(reconnect_deadline_ != never, is_for_holder);
     if (connection_) {
       cancel_connection_request();
       // An earlier user may have left a request that is still without a reply.

@@ -54,9 +54,9 @@ class QuorumChannels : Pinned {
           const bool is_blocked = node.is_blpop_pending() && node.ids_to_release.empty();
           channel = is_blocked ? &second_channel_to(i) : &channels_[i];
           if (node.ids_to_release.empty()) {
-            const auto link = channel->connect(now);
-            has_changed = has_changed || link != node.reachability;
             const bool is_new = quorum.phase() == QuorumState::Phase::acquiring;
+            const auto link = channel->connect(now, !is_new);
+            has_changed = has_changed || link != node.reachability;
             quorum.set_reachability(
                 i, link,
                 is_new ? channel->node.health().round_trips.shortest() : node.min_round_trip);
