@@ -72,6 +72,17 @@ class OnCluster : public ::testing::Test {
   const Client client{uri};
 };
 
+TEST_F(OnCluster, MaxIdleLeavesHoldersAConnectionToEachMaster) {
+  const Client thrifty{fleet().uri("command_timeout=20s&max_idle=1&client_name=thrifty")};
+  const auto names = names_everywhere();
+  std::deque<Lock> locks;
+  for (const auto& each : names) locks.emplace_back(thrifty, each, leased_for(60s)).lock();
+  for (const auto& each : names) {
+    EXPECT_THAT(fleet().redis(key_of(each)).string("CLIENT", "LIST").value_or(""),
+                HasSubstr("name=thrifty"));
+  }
+}
+
 // Keys.
 
 TEST_F(OnCluster, GuardedWriteUnderSeveralLocksNeedsOneSlot) {

@@ -69,8 +69,8 @@ class OperationRunner final : private Redirector {
           auto result = work(*connection);
           outages_.end(connection->server());
           if (reserved_may_lead_to_old_master) pool_.replace_reserved(*connection);
-          limits.keeps_connection ? limits.last_connection->swap(connection)
-                                  : pool_.give_back(std::exchange(connection, nullptr));
+          if (limits.last_connection) limits.last_connection->swap(connection);
+          pool_.give_back(std::exchange(connection, nullptr));
           return result;
         } catch (const Failure& failure) {
           if (connection) pool_.report_failure(*connection, failure);

@@ -91,6 +91,7 @@ class ReleaseOutbox : Pinned {
     try {
       if (outages.has_any()) outages.throw_if_down(server(), is_lost);
       const auto result = runner_.perform(limits, FunctionRef<ScriptResult(Connection&)>{run});
+      runner_.pool().give_back(std::exchange(last, nullptr));
       if (recent_releases_)
         recent_releases_->add(*target, after(Time::clock::now(), lease), failovers);
       return result;

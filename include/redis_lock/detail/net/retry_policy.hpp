@@ -34,8 +34,8 @@ struct OperationLimits {
   Cancellation* cancellation = nullptr;
   /// The cluster slot of the operation's keys. It is 0 without a cluster.
   Slot slot = 0;
-  /// If not null, receives the connection of the last attempt when the operation fails. The server
-  /// may still run the commands that were sent on that connection.
+  /// If not null, receives the connection of the last attempt, which the caller must return to the
+  /// pool. After a failure, the server may still run the commands that were sent on it.
   std::unique_ptr<Connection>* last_connection = nullptr;
   /// Monitors the operation's long BLPOP waits, or is null if they are not monitored.
   MonitoredWait* monitored_wait = nullptr;
@@ -47,8 +47,6 @@ struct OperationLimits {
   /// True if each reply is useful without the others, as in a batch of releases. The failure of an
   /// ASK target then loses only the redirected replies.
   bool has_independent_replies = false;
-  /// True if `last_connection` receives the connection after a success, too.
-  bool keeps_connection = false;
   /// False for a release, after which the Client usually needs no reserved connection.
   bool reserves_connection = true;
 };
