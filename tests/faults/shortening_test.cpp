@@ -127,6 +127,23 @@ TEST_P(AutomaticRenewal, KeepsAKeyWithoutExpiry) {
   });
 }
 
+TEST_P(AutomaticRenewal, OfAKeyWithoutExpiryIsRefusedByAFormerMaster) {
+  while_held(renewed_for(2s), [&](auto& lock) {
+    servers.command("PERSIST", servers.key());
+    servers.command("CONFIG", "SET", "min-replicas-to-write", 1);
+    EXPECT_TRUE(eventually([&] { return !lock.owns_lock(); }));
+    servers.command("CONFIG", "SET", "min-replicas-to-write", 0);
+  });
+}
+
+TEST_P(AutomaticRenewal, KeepsAKeyWhoseLeaseIsTooLongForALuaNumber) {
+  while_held(renewed_for(3s), [&](auto& lock) {
+    servers.command("PEXPIRE", servers.key(), "999999999999999999");
+    const auto before = lock.expires_at();
+    EXPECT_TRUE(eventually([&] { return lock.expires_at() > before + 500ms; }));
+  });
+}
+
 using ShortenedLease = OnOwnServer;
 
 TEST_F(ShortenedLease, IsNotInDoubtBecauseAnIdleConnectionWasClosed) {
