@@ -45,8 +45,8 @@ class LeaseEnd : Pinned {
   [[nodiscard]] Time report_loss_at() const noexcept { return report_loss_at_; }
   /// Returns how long the holder could rely on a renewal, counted from before its send.
   [[nodiscard]] milliseconds certain_renewal() const noexcept { return certain_renewal_; }
-  /// Returns the lease that a renewal must ask for at `now` to confirm certain_until(). This is the
-  /// inverse of minus_clock_drift().
+  /// Returns the time from `now` to certain_until(), plus the allowance for clock drift. A renewal
+  /// that asks for this lease does not bring certain_until() forward.
   [[nodiscard]] milliseconds remaining_lease(Time now) const noexcept {
     return (time_until(certain_until(), now) + milliseconds{2}) * 100 / 99;
   }

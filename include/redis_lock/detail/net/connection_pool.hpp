@@ -61,8 +61,8 @@ namespace redis_lock::detail {
 ///   3. The pool does not grow while it has idle connections that callers pass over, for whatever
 ///      reason. Each new connection replaces one of them: see make_room_for_new_connection().
 ///   4. A holder has its connection from the grant on: nothing closes the last usable connection to
-///      its server, unless that connection may lead to an old master. A mark at each grant would
-///      slow down every lock() and unlock(). So a connection is marked as reserved when another
+///      its server, unless that connection may lead to an old master. Reserving at each grant
+///      would slow down every lock() and unlock(). So a connection is reserved only when the next
 ///      operation takes it, or when the pool would otherwise close it: see spare_for_holders().
 ///
 /// Four other parts also end connections, which the pool then finds unusable:
@@ -397,15 +397,16 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     if (unused.connection) put_back(std::move(unused));
     return !reservations_.has_reserved_connection(server);
   }
-  /// Applies rule 4 to a connection that may be about to be closed. Returns whether it is the
-  /// reserved one, which it becomes if it works, and its server needs one.
+  /// Reserves `connection` if it works and its server lacks a reserved connection. Returns whether
+  /// `connection` is reserved now. Call it before closing a connection: see rule 4.
   bool spare_for_holders(Connection& connection) {
     if (connection.duty() != Connection::Duty::none) return connection.is_reserved();
     return lacks_reserved(connection.server()) && !connection.is_ask_target() &&
            connection.usable() && is_open_after_reading(connection) &&
            reserve_if_needed(connection);
   }
-  /// Counts one held lock less. After the last one, `max_idle` applies to all connections again.
+  /// Records that a lock is no longer held. If the Client then needs no reserved connections, makes
+  /// the idle ones subject to `max_idle` again.
   void end_hold() noexcept try {
     reservations_.remove_hold();
     if (!max_idle_may_close_last_) return;

@@ -47,7 +47,8 @@ struct OperationLimits {
   /// True if each reply is useful without the others, as in a batch of releases. The failure of an
   /// ASK target then loses only the redirected replies.
   bool has_independent_replies = false;
-  /// False for a release, after which the Client usually needs no reserved connection.
+  /// True if the operation reserves its connection when the server lacks a reserved one. A release
+  /// saves that time, because the Client usually holds no lock afterwards.
   bool reserves_connection = true;
 };
 

@@ -213,7 +213,7 @@ inline constexpr const char* descriptor_limit_message{
 
 /// Returns whether a connection failed only because of a limit on the number of connections: the
 /// process has run out of descriptors, or the server has reached its maxclients. Over TLS, a
-/// hang-up is the only sign of that.
+/// server at its maxclients sends no error, and just closes the connection.
 [[nodiscard]] inline bool is_connection_limit(const Failure& failure) {
   const std::string_view text{failure.what()};
   return failure.kind() == Failure::Kind::hang_up ||

@@ -68,7 +68,7 @@ struct NodeView {
   /// operation reaches all nearby nodes. Returns Time::min() if the reply is not worth waiting for.
   [[nodiscard]] Time awaits_optional_reply_until(Time now) const {
     const auto answer_at = write_sent_at + min_round_trip;
-    // Wait for an extension even from a distant node: without its reply, a claim stays a claim.
+    // Wait for an extension even from a distant node: only its reply turns a claim into a lease.
     const bool is_due_soon = (key.pending_write() == Kind::extend ? write_sent_at : answer_at) <=
                              now + optional_reply_wait;
     const bool is_awaited = is_write_pending() && is_responsive();

@@ -81,7 +81,7 @@ class QuorumState : Pinned {
     requested_lease_end_ = after(now, lease);
     for (auto& node : nodes_) {
       node.retry_at = std::min(node.retry_at, now);
-      // The failures of earlier operations must not make extend() give up on a node unasked.
+      // A node with a long back-off counts as failed. extend() must first try that node again.
       if (kind == Extension::exact && node.key.exists()) node.backoff = {};
     }
   }
@@ -358,8 +358,9 @@ class QuorumState : Pinned {
     const auto timeout = waiter_.blpop_timeout(now);
     return {Kind::blpop_then_set, std::move(set_id), now, timing::claim, timeout, reads_holder};
   }
-  /// An exact extension that gets no reply caps all later ones. So only extend() sends one, and a
-  /// waiter whose `lease` is shorter than its claim.
+  /// Returns the kind of extension that gives `key` this `lease`. An exact extension that gets no
+  /// reply caps all later ones, so it is used only where the lease may have to become shorter: for
+  /// extend(), and for a claim that is longer than `lease`.
   [[nodiscard]] Extension extension_for(const NodeKey& key, milliseconds lease) const {
     if (key.is_claim() && lease < timing::claim) return Extension::exact;
     return phase_ == Phase::held && key.confirmed_at() < operation_began_at_ ? extension_kind_
