@@ -2,7 +2,7 @@
 # servers, and a checker reads the history of all operations. run.sh starts a long run.
 
 add_library(redis_lock_campaign_checker OBJECT checker.cpp check_exclusion.cpp check_tokens.cpp check_updates.cpp
-  check_waits.cpp check_left_behind.cpp check_jobs.cpp check_resources.cpp timeline.cpp)
+  check_waits.cpp check_left_behind.cpp check_jobs.cpp check_leases.cpp check_resources.cpp timeline.cpp)
 set_target_properties(redis_lock_campaign_checker PROPERTIES UNITY_BUILD ON
   CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_campaign_checker PRIVATE redis_lock_warnings)

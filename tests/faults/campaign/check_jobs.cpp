@@ -22,7 +22,7 @@ bool may_have_expired(const OneLock& one, const Operation& call, Time time) {
   // cost the lock. A half leaves time for reconnecting.
   const Span before{call.span.begin, std::min(call.span.end, time)};
   return !call.succeeded() &&
-         one.times.failures_of(call.process).shared_with(before) >= one.lock.lease / 2;
+         one.times.renewal_failures_of(call.process).shared_with(before) >= one.lock.lease / 2;
 }
 
 /// Returns whether the library was unable to prevent the run `second` after the run `first`.
@@ -32,9 +32,10 @@ bool may_run_again(const OneLock& one, const Operation& first, const Operation& 
   const auto& second_call = call_of(one, second);
   const bool has_lost_data =
       one.times.frees.meets({std::min(call.span.begin, second_call.span.begin), second.span.begin});
-  // The second runner may have had the lock first, and been paused before its job began.
+  // The second runner may have had the lock first, and been paused before its job began. Its lease
+  // must then have expired before the first job began.
   return has_crashed || has_lost_data || may_have_expired(one, call, second.span.begin) ||
-         may_have_expired(one, second_call, second.span.begin);
+         may_have_expired(one, second_call, first.span.begin);
 }
 
 }  // namespace

@@ -48,8 +48,7 @@ class LeftBehind : OneLock {
     }
     Span unwanted{wanted_until, sighting.span.end};
     if (unwanted.length() <= bounds.release) return;
-    const auto outages = timeline.spans_where(
-        [&](const Fault& fault) { return fault.hinders(sighting.process, name); }, bounds.settle());
+    const auto& outages = times.outages_of(sighting.process);
     if (!latest || !must_release_before_exit(*latest, outages))
       unwanted.end = std::min(unwanted.end, timeline.end_of(sighting.process));
     for (const auto& quiet : outages.gaps(unwanted)) {
@@ -126,25 +125,7 @@ class LeftBehind : OneLock {
       lease = found->second->longest_lease;
       if (!last->returned) return Time::max();
     }
-    const auto& span = last->span;
-    const bool is_released = last->outcome == "ok" || last->outcome == "busy";
-    const bool is_forgotten = times.forgets.meets({span.begin, span.end + bounds.settle()});
-    if (!is_released || is_forgotten || (last->is_deferred() && is_given_up(*last)))
-      return span.end + lease;
-    return span.end;
-  }
-
-  /// Returns whether a fault may have outlasted the retries of a deferred release, which end after
-  /// retry_for.
-  [[nodiscard]] bool is_given_up(const Operation& release) const {
-    bool is_long = false;
-    times.failures_of(release.process)
-        .visit_those_that_meet({release.span.begin, release.span.end + bounds.command_timeout},
-                               [&](const Span& fault) {
-                                 is_long = is_long || fault.length() + 2 * bounds.command_timeout >=
-                                                          bounds.retry_for;
-                               });
-    return is_long;
+    return may_leave_key(*last) ? expired_by(last->process, last->span.end, lease) : last->span.end;
   }
 
   std::map<const Operation*, const Hold*> hold_of_;

@@ -1,5 +1,5 @@
-// Checks that no lock, read lock or permit stays free while a caller waits for it, and that every
-// operation ends in time.
+// Checks that no lock, read lock or permit stays free while a caller waits for it, that no caller
+// is refused without a reason, and that every operation ends in time.
 
 #include <map>
 #include <set>
@@ -15,7 +15,13 @@ class Waits : OneLock {
   explicit Waits(const OneLock& one) : OneLock(one) {}
 
   void check() const {
-    check_wakeups();
+    const auto uses = all_uses();
+    std::set<std::uint64_t> kinds;
+    for (const auto& use : uses) kinds.insert(use.acquisition->permits);
+    for (const auto permits : kinds) {
+      check_wakeups(permits, uses);
+      check_busy_results(permits, uses);
+    }
     check_stuck_waiters();
     check_hangs();
   }
@@ -27,25 +33,63 @@ class Waits : OneLock {
     std::vector<Span> spans;
   };
 
-  /// Reports the waiters that stayed blocked for longer than Bounds::idle, although no acquisition
-  /// can have held the lock at that time.
-  void check_wakeups() const {
+  [[nodiscard]] std::vector<Use> all_uses() const {
     std::map<const Operation*, std::vector<Span>> spans;
     for (const auto* const hold : lock.holds) spans[hold->acquisition].push_back(held(*hold));
-    std::set<std::uint64_t> kinds;
     for (const auto* const operation : lock.operations) {
-      if (!operation->acquires()) continue;
-      kinds.insert(operation->permits);
-      add_doubts(*operation, spans[operation]);
+      if (operation->acquires()) add_doubts(*operation, spans[operation]);
     }
     std::vector<Use> uses;
+    uses.reserve(spans.size());
     for (auto& [acquisition, used] : spans)
       uses.push_back({acquisition, Spans{std::move(used)}.merged()});
-    for (const auto permits : kinds) {
-      for (const auto& idle : Spans{busy_for(permits, uses)}.gaps(timeline.whole)) {
-        if (idle.length() > bounds.idle) check_idle(idle, permits);
+    return uses;
+  }
+
+  /// Reports the waiters with these `permits` that stayed blocked for longer than Bounds::idle,
+  /// although no acquisition can have held the lock at that time.
+  void check_wakeups(std::uint64_t permits, const std::vector<Use>& uses) const {
+    for (const auto& idle : Spans{busy_for(permits, uses)}.gaps(timeline.whole)) {
+      if (idle.length() > bounds.idle) check_idle(idle, permits);
+    }
+  }
+
+  /// Reports the acquisitions with these `permits` that returned false before their deadline, or
+  /// although no other caller was holding or acquiring the lock.
+  void check_busy_results(std::uint64_t permits, const std::vector<Use>& uses) const {
+    const auto contended = contended_for(permits, uses);
+    for (const auto& use : uses) {
+      const auto& call = *use.acquisition;
+      if (call.permits != permits || call.outcome != "busy") continue;
+      const auto complain = [&](const char* reason) {
+        report.findings.push_back(
+            {Violation::false_busy, call.span.end, describe(timeline, call) + reason});
+      };
+      // A wait of less than Bounds::latency may end before its grant arrives. A wait of more than
+      // Bounds::idle is left to check_wakeups().
+      const bool must_take_free_lock =
+          !call.waits() || (call.duration > bounds.latency && call.span.length() <= bounds.idle);
+      if (call.has_time_limit() && call.span.length() < call.duration) {
+        complain(" gave up before its deadline");
+      } else if (must_take_free_lock && !contended.meets(call.span) &&
+                 !times.disturbances.meets(call.span)) {
+        complain(" did not get a free lock");
       }
     }
+  }
+
+  /// Returns the times in which a call with these `permits` has so many rivals that it may fail. A
+  /// rival counts from its call until Bounds::idle after its release, to allow for a busy machine.
+  [[nodiscard]] Spans contended_for(std::uint64_t permits, const std::vector<Use>& uses) const {
+    std::vector<Span> callers;
+    for (const auto& [acquisition, spans] : uses) {
+      if (permits == any_number && acquisition->permits == any_number) continue;
+      const auto& call = acquisition->span;
+      const auto end = spans.empty() ? call.end : std::max(call.end, spans.back().end);
+      callers.push_back({call.begin, end + bounds.idle});
+    }
+    // Unless it is a reader's, the call in question is itself among the callers.
+    return Spans{covered(callers, permits == any_number ? 1 : permits + 1)};
   }
 
   /// Returns the times in which an acquisition with these `permits` may have had to wait.
@@ -67,17 +111,37 @@ class Waits : OneLock {
     const auto& acquisition = *hold.acquisition;
     Span span{std::max(acquisition.span.begin, acquisition.span.end - bounds.latency),
               timeline.whole.end};
-    if (!hold.unlock) {
+    const auto* const unlock = hold.unlock;
+    if (!unlock) {
       // A renewal may have run just before the process ended.
-      span.end =
-          std::min(timeline.end_of(acquisition.process), timeline.whole.end) + hold.longest_lease;
-    } else if (!hold.unlock->is_deferred() && hold.unlock->succeeded() &&
-               !times.forgets.meets(hold.unlock->span)) {
-      span.end = hold.unlock->span.end;
+      const auto end = std::min(timeline.end_of(acquisition.process), timeline.whole.end);
+      span.end = expired_by(acquisition.process, end, hold.longest_lease);
+    } else if (!unlock->is_deferred() && unlock->succeeded() &&
+               !times.forgets.meets(unlock->span)) {
+      span.end = unlock->span.end;
+    } else if (hold.loss || hold.claimed_until <= unlock->span.end + bounds.latency) {
+      // A release that finds its key gone sends no signal. If the waiters have seen a longer lease,
+      // such as a claim, only their next probe wakes them: see "Late wake-ups" in docs/delays.md.
+      span.end = std::max(expired_by(unlock->process, unlock->span.end, hold.longest_lease),
+                          unlock->span.end + bounds.probe_interval);
     } else {
-      span.end = hold.unlock->span.end + hold.longest_lease;
+      span.end = released_by(*unlock, hold.longest_lease);
     }
     return span;
+  }
+
+  /// Returns when the key is certainly gone, after an unlock or an unsuccessful acquisition that may
+  /// have left its release to the background thread.
+  [[nodiscard]] Time released_by(const Operation& operation, milliseconds lease) const {
+    const auto expiry = expired_by(operation.process, operation.span.end, lease);
+    if (!operation.returned || may_leave_key(operation)) return expiry;
+    const auto delay = operation.failed() ? bounds.release : bounds.latency;
+    auto released = operation.span.end + delay;
+    times.outages_of(operation.process)
+        .visit_those_that_meet({operation.span.end, expiry}, [&](const Span& outage) {
+          if (outage.begin <= released) released = outage.end + delay;
+        });
+    return timeline.end_of(operation.process) <= released ? expiry : std::min(released, expiry);
   }
 
   /// Adds to `busy` the times in which `operation` may have held the lock without knowing, because
@@ -85,12 +149,10 @@ class Waits : OneLock {
   void add_doubts(const Operation& operation, std::vector<Span>& busy) const {
     const auto& [begin, end] = operation.span;
     const auto lease = lock.lease;
-    if (!operation.returned) {
-      busy.push_back({end - bounds.latency, end + lease});
-    } else if (!operation.succeeded() && operation.outcome != "busy") {
-      busy.push_back({begin, end + lease});
-    }
-    const auto limit = operation.succeeded() ? end : end + lease;
+    const auto first_lease = operation.waits() ? std::max(lease, bounds.claim) : lease;
+    const auto limit = operation.succeeded() ? end : released_by(operation, first_lease);
+    if (!operation.returned) busy.push_back({end - bounds.latency, limit});
+    if (operation.failed()) busy.push_back({begin, limit});
     times.disturbances.visit_those_that_meet(operation.span, [&](const Span& disturbance) {
       busy.push_back(
           {disturbance.begin - bounds.latency, std::min(disturbance.end + lease, limit)});

@@ -7,6 +7,9 @@ std::string_view name_of(Violation violation) {
     case Violation::overlap: return "overlap";
     case Violation::token: return "token not increasing";
     case Violation::lost_early: return "lost early";
+    case Violation::not_renewed: return "not renewed";
+    case Violation::short_extension: return "short extension";
+    case Violation::false_busy: return "false busy";
     case Violation::lost_update: return "lost update";
     case Violation::doubled_update: return "doubled update";
     case Violation::refused_update: return "refused update applied";
@@ -47,16 +50,19 @@ bool is_explained(const Operation& operation, const OneLock& one, const Spans& f
   // Until a replica has replaced a master, the other masters of a cluster refuse commands too.
   if (error == "no-master")
     return times.disturbances.meets(operation.span) || failovers.meets(operation.span);
-  if (error == "refused") {
+  if (error == "refused" || error == "maxclients") {
+    auto span = operation.span;
+    // An unlock() repeats the error of an earlier unlock(), until the Client has reconnected.
+    if (error == "maxclients") span.begin -= one.bounds.settle();
     // If the lease expires during the extend() of a QuorumLock, the error can repeat an earlier
     // refusal of a node: see "When nodes fail" in docs/quorum.md.
-    const bool may_repeat = one.bounds.is_quorum && operation.what == "extend" &&
-                            may_have_expired_during(operation, one);
-    return times.refusals.meets(
-        {may_repeat ? Time::min() : operation.span.begin, operation.span.end});
+    if (one.bounds.is_quorum && operation.what == "extend" &&
+        may_have_expired_during(operation, one))
+      span.begin = Time::min();
+    return (error == "refused" ? times.refusals : times.connection_limits).meets(span);
   }
-  return error == "connection_failed" || error == "timed_out" || error == "lease_lost" ||
-         error == "loading";
+  if (error == "lease_lost") return true;  // check_exclusion() and check_leases() judge the loss
+  return error == "connection_failed" || error == "timed_out" || error == "loading";
 }
 
 /// Counts the operations on one lock, and reports those whose errors have no explanation.
@@ -67,6 +73,7 @@ void check_outcomes(const OneLock& one, const Spans& failovers) {
     if (!operation.returned) continue;
     if (operation.acquires() && operation.succeeded()) {
       ++report.figures["acquisitions"];
+      if (operation.form == "borrowed") ++report.figures["acquisitions over borrowed contexts"];
       if (operation.permits == any_number) {
         ++report.figures["acquisitions of read locks"];
       } else if (operation.permits > 1) {
@@ -75,7 +82,7 @@ void check_outcomes(const OneLock& one, const Spans& failovers) {
     }
     if (operation.waits()) ++report.figures["waits"];
     if (operation.outcome == "busy") ++report.figures["refused as busy or too late"];
-    if (operation.outcome == "ok" || operation.outcome == "busy") continue;
+    if (!operation.failed()) continue;
     ++report.figures["errors"];
     ++report.figures["error of " + operation.what + ": " + operation.outcome];
     if (!is_explained(operation, one, failovers)) {
@@ -97,6 +104,7 @@ void check_locks(const Timeline& timeline, const Bounds& bounds, Report& report)
     const OneLock one{timeline, bounds, report, name, lock, times};
     check_outcomes(one, failovers);
     check_jobs(one);
+    check_leases(one);
     check_waits(one);
     check_left_behind(one);
   }
@@ -124,7 +132,10 @@ FaultTimes::FaultTimes(const Timeline& timeline, const std::string& family, cons
     : forgets(timeline.spans_with(FaultKind::forgets, family)),
       frees(timeline.spans_with(FaultKind::frees, family)),
       refusals(timeline.spans_with(FaultKind::refuses, family)),
+      connection_limits(timeline.spans_with(FaultKind::limits_connections, family)),
+      expiry_delays(timeline.spans_with(FaultKind::delays_expiry, family)),
       timeline_(timeline),
+      bounds_(bounds),
       family_(family) {
   const auto concerns = [&](const Fault& fault) { return fault.concerns(family); };
   faults = timeline.spans_where(concerns);
@@ -136,6 +147,46 @@ const Spans& FaultTimes::failures_of(int process) const {
   const auto [entry, is_new] = failures_.try_emplace(process);
   if (is_new) entry->second = timeline_.spans_where(hinders);
   return entry->second;
+}
+
+const Spans& FaultTimes::outages_of(int process) const {
+  const auto hinders = [&](const Fault& fault) { return fault.hinders(process, family_); };
+  const auto [entry, is_new] = outages_.try_emplace(process);
+  if (is_new) entry->second = timeline_.spans_where(hinders, bounds_.settle());
+  return entry->second;
+}
+
+Spans FaultTimes::renewal_failures_of(int process) const {
+  // A QuorumLock has no reserved connections, and needs new keys on the nodes that join late.
+  if (bounds_.is_quorum) return failures_of(process);
+  const auto interrupts = [&](const Fault& fault) {
+    return fault.hinders(process, family_) && !fault.kind->has(FaultKind::spares_renewals) &&
+           !fault.kind->has(FaultKind::limits_connections);
+  };
+  // A limit of connections stops renewals only if another fault has cost the holder its reserved
+  // connection: see "When connections run out" in docs/deploying.md.
+  const auto reconnects = timeline_.spans_where(interrupts, bounds_.settle());
+  return timeline_.spans_where([&](const Fault& fault) {
+    if (!fault.kind->has(FaultKind::limits_connections)) return interrupts(fault);
+    return fault.hinders(process, family_) && reconnects.meets(fault.span);
+  });
+}
+
+Time OneLock::expired_by(int process, Time sent, milliseconds lease) const {
+  // A paused server or proxy delays the command until the fault ends.
+  auto run = sent;
+  times.failures_of(process).visit_those_that_meet({sent, sent},
+                                                   [&](const Span& fault) { run = fault.end; });
+  auto expiry = run + lease;
+  times.expiry_delays.visit_those_that_meet({sent, expiry},
+                                            [&](const Span& delay) { expiry += delay.length(); });
+  return expiry;
+}
+
+bool OneLock::may_leave_key(const Operation& operation) const {
+  // A Client resends a failed release. Nothing is resent over a borrowed context.
+  if (operation.failed() && operation.form == "borrowed") return true;
+  return times.forgets.meets({operation.span.begin, operation.span.end + bounds.settle()});
 }
 
 std::string in_seconds(nanoseconds time) {

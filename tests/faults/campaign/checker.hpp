@@ -18,6 +18,8 @@ enum class Violation {
   overlap,          ///< Two certain holds of one lock overlap, although no data was lost.
   token,            ///< A fencing token is not greater than that of an earlier acquisition.
   lost_early,       ///< A lock was lost before its lease expired, although no data was lost.
+  not_renewed,      ///< A lease with automatic renewal expired, although no fault explains that.
+  short_extension,  ///< A confirmed extend() gave the holder less time than it had requested.
   lost_update,      ///< guarded_eval() confirmed an update that is not in the ledger.
   doubled_update,   ///< An update is in the ledger more than once.
   refused_update,   ///< guarded_eval() refused an update that is in the ledger.
@@ -26,6 +28,7 @@ enum class Violation {
   second_run,       ///< The job of a call_once() ran again, although no fault excuses that.
   lost_wakeup,      ///< The history shows that a lock was free while a waiter kept waiting.
   stuck_waiter,     ///< Redis shows that a lock was free while a waiter kept waiting.
+  false_busy,       ///< An acquisition returned false for a free lock, or before its deadline.
   left_behind,      ///< Redis has the lock under an id that no operation or hold still uses.
   hang,             ///< An operation neither returned nor threw in time.
   over_limit,       ///< A worker had more descriptors, connections or threads than documented.
@@ -47,7 +50,8 @@ struct Finding {
 struct Bounds {
   milliseconds command_timeout{400}, retry_for{3000};  ///< The settings of each worker's Endpoint.
   milliseconds probe_interval{3000};  ///< The longest time between two probes for a waiter.
-  milliseconds discovery{0};          ///< The longest time that a Client needs to find its master.
+  milliseconds claim{4500};   ///< The lease with which Redis first grants the lock to a waiter.
+  milliseconds discovery{0};  ///< The longest time that a Client needs to find its master.
   milliseconds loss_told_early{100};  ///< How long before the end of a lease its loss is reported.
   /// How long a reply may take without a fault. For so long, a waiter may hold the lock in Redis
   /// before its call returns.
@@ -104,17 +108,25 @@ class FaultTimes {
 
   /// Returns the times of the faults that can make the calls of the worker `process` fail.
   [[nodiscard]] const Spans& failures_of(int process) const;
+  /// Returns the times of failures_of(), each prolonged by Bounds::settle().
+  [[nodiscard]] const Spans& outages_of(int process) const;
+  /// Returns the times of the faults that can make the renewals of the worker `process` fail.
+  [[nodiscard]] Spans renewal_failures_of(int process) const;
 
-  Spans faults;        ///< All faults.
-  Spans disturbances;  ///< All faults, each prolonged by Bounds::settle().
-  Spans forgets;       ///< The faults during which writes may be lost.
-  Spans frees;         ///< The faults that may free a lock early.
-  Spans refusals;      ///< The faults in which a server rejects writes.
+  Spans faults;             ///< All faults.
+  Spans disturbances;       ///< All faults, each prolonged by Bounds::settle().
+  Spans forgets;            ///< The faults during which writes may be lost.
+  Spans frees;              ///< The faults that may free a lock early.
+  Spans refusals;           ///< The faults in which a server rejects writes.
+  Spans connection_limits;  ///< The faults in which new connections fail at a limit.
+  Spans expiry_delays;      ///< The faults that make keys expire late.
 
  private:
   const Timeline& timeline_;
+  const Bounds& bounds_;
   const std::string family_;
   mutable std::map<int, Spans> failures_;  // the cached results of failures_of()
+  mutable std::map<int, Spans> outages_;   // the cached results of outages_of()
 };
 
 /// The base of the rules that judge each lock separately.
@@ -125,6 +137,13 @@ struct OneLock {
   const std::string& name;
   const LockHistory& lock;
   const FaultTimes& times;
+
+  /// Returns when a key has certainly expired, if the worker `process` has sent its last command
+  /// for that key by the time `sent`.
+  [[nodiscard]] Time expired_by(int process, Time sent, milliseconds lease) const;
+  /// Returns whether the key of an unlock, or of an unsuccessful acquisition, may stay until it
+  /// expires, even if the worker keeps running.
+  [[nodiscard]] bool may_leave_key(const Operation& operation) const;
 };
 
 // The groups of rules. Each is in the file of its name.
@@ -133,6 +152,7 @@ void check_tokens(const Timeline& timeline, Report& report);
 void check_updates(const Timeline& timeline, Report& report);
 void check_resources(const Timeline& timeline, const Bounds& bounds, Report& report);
 void check_jobs(const OneLock& one);
+void check_leases(const OneLock& one);
 void check_left_behind(const OneLock& one);
 void check_waits(const OneLock& one);
 

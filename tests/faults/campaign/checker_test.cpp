@@ -1,5 +1,7 @@
 // Tests each rule of the checker on short histories, which story.hpp builds from a text.
 
+#include <random>
+
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
@@ -119,8 +121,15 @@ INSTANTIATE_TEST_SUITE_P(
         {"SecondRunIsNotExcusedIfTheMarkerWasStored",
          "1 runs 0-7000; memory-full 100-6900; 2 runs 7100-7200 => second run"},
         {"SecondRunIsExcusedByAPauseBeforeTheJob",
-         "2 runs 0-11500 job=11010 outcome=lease_lost; 1 runs 10100-10200 => second run; "
+         "2 runs 0-11500 job=11010 outcome=lease_lost; "
+         "1 runs 10100-10200 => second run, not renewed; "
          "waiter-stop 10-11000 process=2 => nothing"},
+        {"SecondRunIsNotExcusedByAFaultAfterTheFirstRun",
+         "1 runs 0-100; server-stop 300-6000; "
+         "2 runs 200-7000 job=6500 outcome=timed_out => second run"},
+        {"SecondRunIsNotExcusedByAFaultThatSparesRenewals",
+         "memory-full 50-6000; 1 runs 0-6100 outcome=refused; 2 runs 6200-6300 => second run; "
+         "maxclients 50-6000 => second run; disk-full 50-6000 => nothing"},
         {"SecondRunIsExcusedByALossOfData",
          "1 runs 1000-1100; 2 runs 1400-1500; flush-all 0-10 => second run; "
          "flush-all|server-empty|promotion 1200-1210 => nothing"},
@@ -150,10 +159,10 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindIsNotExcusedByAFaultOfAnotherWorker",
          "1 holds 0-100 lease=300000; 1 seen 1-3000; holder-stop 50-1000 process=2 => left behind; "
          "holder-stop 50-1000 process=1 => nothing"},
-        {"LeftBehindMayBeADeferredReleaseOnlyIfItsOwnWorkerWasPaused",
-         "1 acquires 0-1 lease=300000; 1 unlocks 100-101 what=deferred_unlock; 1 seen 1-60000; "
-         "holder-stop 50-10050 process=2 => left behind; holder-stop 50-10050 process=1 => "
-         "nothing"},
+        {"LeftBehindIsFoundOnceAPausedWorkerHasResumed",
+         "1 acquires 0-1 lease=300000; 1 unlocks 100-101 what=deferred_unlock; "
+         "holder-stop 50-10050 process=1; 1 seen 1-15000 => nothing; "
+         "1 seen 1-60000 => left behind"},
         {"LeftBehindIsNotALaterKeyOfAQuorumsHolder",
          "1 calls 0-10 what=lock id=a0000; 1 seen 100-9000 id=a0001 => left behind; "
          "quorum => nothing; 1 seen 100-9000 id=b0000 => left behind"},
@@ -180,8 +189,8 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindMayBeTheIdOfAKilledWorker",
          "1 holds 0-100 lease=300000; 1 seen 1-60000; 1 ends 200 => nothing"},
         {"LeftBehindMayStayForALongerLeaseOfItsHolder",
-         "1 acquires 0-1; 1 unlocks 100-101 outcome=timed_out; 1 seen 1-5000 => left behind; "
-         "1 extends 10-20 lease=5000 => nothing"},
+         "1 acquires 0-1; 1 unlocks 100-101 outcome=timed_out form=borrowed; "
+         "1 seen 1-5000 => left behind; 1 extends 10-20 lease=5000 => nothing"},
         {"OverLimitIsMoreThanThreeConnectionsForEachThread",
          "server-stop 0-100; 1 uses 10 count=9 => nothing, most connections of a worker=9; "
          "1 uses 20 count=10 => over limit; quorum => nothing; 1 uses 30 count=12 => over limit"},
@@ -205,6 +214,9 @@ INSTANTIATE_TEST_SUITE_P(
         {"ErrorAboutRefusedWritesNeedsSuchAFault",
          "1 unlocks 0-10 outcome=refused; server-stop 5-20 => unexpected error; "
          "disk-full|memory-full|replicas-missing 5-20 => nothing"},
+        {"ErrorAboutMaxclientsNeedsSuchAFault",
+         "1 unlocks 0-10 outcome=maxclients; server-stop 5-20 => unexpected error; "
+         "maxclients 5-20 => nothing"},
         {"ErrorOfAQuorumMayRepeatARefusalIfTheNewLeaseExpires",
          "disk-full 0-10; 1 acquires 4900-4910; 1 extends 5000-5025 lease=20 outcome=refused => "
          "unexpected error; "
@@ -249,7 +261,67 @@ INSTANTIATE_TEST_SUITE_P(
          "1 acquires 0-10; 1 unlocks 500-510 outcome=lease_lost => lost early; "
          "flush-all 100-110 => nothing"},
         {"NoEarlyLossJustBeforeTheLeaseEnds",
-         "1 acquires 0-10; 1 unlocks 900-920 outcome=lease_lost => nothing"},
+         "1 acquires 0-10 form=unrenewed|borrowed; "
+         "1 unlocks 900-920 outcome=lease_lost => nothing"},
+        {"LossOfARenewedLockNeedsAFault",
+         "1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost => not renewed; "
+         "holder-stop 100-2000 process=2 => not renewed; "
+         "server-stop|disk-full|machine-stall 100-2000 => nothing"},
+        {"LossIsNotExcusedByAFaultThatSparesRenewals",
+         "1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost; "
+         "memory-full|script-flush|reshard|maxclients|descriptor-limit 100-2000 => not renewed"},
+        {"LossIsNotExcusedByAFaultLongBeforeTheLastRenewal",
+         "1 acquires 0-10; server-stop 100-200; 1 claims 9000-9900; "
+         "1 unlocks 11000-11010 outcome=lease_lost => not renewed"},
+        {"LossAtMaxclientsIsExcusedIfAConnectionWasClosed",
+         "maxclients 0-9000; 1 acquires 5000-5010; "
+         "1 unlocks 7000-7010 outcome=lease_lost => not renewed; client-kill 10-20 => nothing"},
+        {"LossAtMaxclientsIsExcusedOnAQuorum",
+         "quorum; maxclients 100-2000; 1 acquires 0-10; "
+         "1 unlocks 5000-5010 outcome=lease_lost => nothing"},
+        {"LossIsExcusedIfTheLeaseWasTooShortToRenew",
+         "1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost; "
+         "1 extends 20-30 lease=950 => not renewed; 1 extends 40-50 lease=20 => nothing"},
+        {"ExtensionMustGiveTheRequestedTime",
+         "1 acquires 0-10; 1 extends 100-110 lease=10000 until=9898 => nothing; "
+         "1 extends 200-210 lease=10000 until=9997 => short extension"},
+        {"ExtensionWithoutAnArgumentMustGiveTheUsualLease",
+         "1 acquires 0-10; 1 extends 500-510 lease=0 until=1010 => short extension"},
+        {"ExtensionIsNotCappedByAnUnansweredRenewal",
+         "1 acquires 0-10; server-stop 300-750; "
+         "1 extends 800-810 lease=10000 until=1700 => short extension"},
+        {"ExtensionIsCappedByAnUnansweredExtension",
+         "1 acquires 0-10; 1 extends 100-110 lease=2000 outcome=timed_out; "
+         "1 extends 200-210 lease=10000 until=2100 => nothing; "
+         "1 extends 300-310 lease=10000 until=1300 => short extension"},
+        {"ExtensionIsCappedByARetriedExtension",
+         "1 acquires 0-10; 1 extends 100-110 lease=2000; "
+         "1 extends 200-210 lease=10000 until=2100 => short extension; "
+         "link-drop 105-106 => nothing"},
+        {"ExtensionMustLastUntilTheNextExtension",
+         "1 acquires 0-10; 1 extends 100-110 lease=10000 until=10000; "
+         "1 claims 3000-3900 => short extension; 1 extends 2900-2910 lease=1000 => nothing"},
+        {"ExtensionMustLastInRedis",
+         "1 acquires 0-10; 1 extends 100-110 lease=10000 until=10000; 2 holds 5000-5100; "
+         "1 unlocks 6000-6010 outcome=lease_lost => overlap, lost early"},
+        {"BusyIsFalseForAFreeLock",
+         "1 holds 0-10; 2 calls 5000-5010 what=try_lock outcome=busy => false busy; "
+         "3 holds 4000-5005 => nothing"},
+        {"BusyIsFalseAfterAShortWaitForAFreeLock",
+         "1 holds 0-10; 2 calls 5000-5500 what=try_lock_for outcome=busy => false busy"},
+        {"BusyIsTrueWhileAnotherCallerIsAcquiring",
+         "1..2 calls 5000-5010 what=try_lock outcome=busy => nothing"},
+        {"BusyIsFalseWhileAPermitIsFree",
+         "1 shares 0-500 permits=2; "
+         "2 calls 100-110 what=try_lock outcome=busy permits=2 => false busy; "
+         "3 shares 0-500 permits=2 => nothing"},
+        {"BusyIsFalseForAReaderUnlessAWriterWaits",
+         "1 shares 0-500; 2 calls 100-110 what=try_lock outcome=busy permits=any => false busy; "
+         "3 acquires 50-510 => nothing"},
+        {"BusyIsFalseBeforeTheDeadline",
+         "1 holds 0-500; "
+         "3 calls 10-20 what=try_lock_for patience=3000 outcome=cancelled => nothing; "
+         "2 calls 10-20 what=try_lock_for patience=3000 outcome=busy => false busy"},
         {"UpdateThatWasAcknowledgedIsThereOnce",
          "1 acquires 0-10 token=1; 1 updates 20-30; 1 unlocks 1020-1030 => lost update; "
          "1 applied => nothing; 1 applied => doubled update"},
@@ -278,12 +350,29 @@ INSTANTIATE_TEST_SUITE_P(
         {"LostWakeupIsFoundIfAWaiterNeverReturns",
          "1 holds 0-100; 2 calls 50 what=try_lock_for patience=3000; "
          "2 ends 4000 outcome=finished => lost wakeup"},
-        {"NoLostWakeupWhileTheLockMayBeHeld",
-         "1 acquires 0-10 lease=4000; 1 unlocks 20-30 outcome=timed_out; 2 acquires 50-4100; "
-         "2 unlocks 4110-4120 => nothing"},
-        {"NoLostWakeupUntilTheReleaseHasSurelyRun",
-         "1 acquires 0-10 lease=4000; 1 unlocks 20-30 what=deferred_unlock; 2 acquires 50-4100; "
-         "2 unlocks 4110-4120 => nothing"},
+        {"NoLostWakeupAfterAFailedReleaseOverABorrowedContext",
+         "1 acquires 0-10 lease=4000; 1 unlocks 20-30 outcome=timed_out form=borrowed; "
+         "2 acquires 50-4100 => nothing"},
+        {"LostWakeupIsFoundAfterAFailedReleaseThatAClientResends",
+         "1 acquires 0-10 lease=4000; 1 unlocks 20-30 outcome=timed_out; "
+         "2 acquires 50-4100 => lost wakeup"},
+        {"LostWakeupIsFoundAfterADeferredUnlock",
+         "1 acquires 0-10 lease=10000; 1 unlocks 20-30 what=deferred_unlock; 3 holds 100-200; "
+         "2 acquires 150-9000; 2 unlocks 9010-9020 => lost wakeup"},
+        {"NoLostWakeupIfADeferredReleaseEndsWithItsWorker",
+         "1 acquires 0-10 lease=10000; 1 unlocks 20-30 what=deferred_unlock; "
+         "2 acquires 150-9000; 1 ends 40 => nothing"},
+        {"LostWakeupIsFoundOnlyOneProbeAfterAnExpiry",
+         "1 acquires 0-10 lease=400; 1 extends 20-70 lease=30 outcome=lease_lost; "
+         "1 unlocks 80-90 outcome=lease_lost; 2 calls 5-3100 what=try_lock_for outcome=busy => "
+         "nothing; 3 acquires 5-5000 => lost wakeup"},
+        {"BusyIsTrueDuringTheClaimOfAKilledWaiter",
+         "1 holds 0-100 lease=400; 2 calls 50 what=lock patience=0; 2 ends 110; "
+         "3 calls 4400-4410 what=try_lock outcome=busy => nothing; "
+         "3 calls 6000-6010 what=try_lock outcome=busy => false busy"},
+        {"NoLostWakeupIfADeferredReleaseFindsTheKeyExpired",
+         "1 acquires 0-10 lease=10000; 1 unlocks 20-30 what=deferred_unlock; 2 acquires 5-3000; "
+         "1 extends 11-12 lease=5 => nothing"},
         // The lock has been free since 1020.
         {"LostWakeupIsFoundAfterACrashedHoldersLease",
          "1 acquires 0-10; holder-kill 20-30 of=b; 1 ends 20; 2 acquires 50-2300; "
@@ -291,9 +380,8 @@ INSTANTIATE_TEST_SUITE_P(
          "wakeup"},
         // The fault has consequences until 4000.
         {"NoLostWakeupWhileFormerWaitersMayHoldIt",
-         "1 holds 0-100; link-stall 90-200; "
-         "3 calls 120-3920 what=try_lock_for outcome=busy patience=3800; 2 acquires 4010-6100; "
-         "2 unlocks 6110-6120 => nothing"},
+         "1 holds 0-100; link-stall 90-200; 2 acquires 4010-5500 => lost wakeup; "
+         "3 calls 120-3920 what=try_lock_for outcome=busy => nothing"},
         {"NoLostWakeupIfPromotionMayForgetTheRelease",
          "1 acquires 0-10 lease=8000; promotion 80-200; 1 unlocks 90-100; 2 acquires 4100-7900; "
          "2 unlocks 7910-7920 => nothing"},
@@ -331,15 +419,22 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindIsNotTheEarlierIdOfAWriterAfterAFault",
          "2 acquires 0-1 lease=60000 permits=any; 1 calls 10-9000 what=lock id=other; "
          "1 seen 100-8000 => left behind; server-stop 8100-8200 => nothing"},
-        {"LeftBehindMayStayForItsLeaseAfterAnError",
-         "2 holds 0-2; 1 calls 10-100 what=lock_until_stop outcome=timed_out; "
-         "1 seen 50-3100 => nothing"},
+        {"LeftBehindMayStayForItsLeaseAfterAnErrorOfABorrowedContext",
+         "2 holds 0-2 lease=10000; 1 calls 10-100 what=lock outcome=timed_out form=borrowed; "
+         "1 seen 50-12100 => nothing; 1 seen 50-13000 => left behind; "
+         "server-stop|server-back 20-1020 => nothing"},
+        {"LeftBehindIsAFailedReleaseThatIsNotResent",
+         "1 acquires 0-1 lease=300000; disk-full 50-500; 1 unlocks 100-101 outcome=refused; "
+         "1 seen 1-6000 => nothing; 1 seen 1-290000 => left behind"},
+        {"LeftBehindUnderAnUnknownIdIsNotExcusedByAnEarlierError",
+         "2 holds 0-2 lease=300000; 1 calls 100-500 what=try_lock outcome=timed_out; "
+         "1 calls 2000-2100 what=lock_until_stop outcome=busy; 1 seen 2050-290000 => left behind"},
         {"LeftBehindMayComeBackWithAPromotion",
          "1 acquires 0-1 lease=10000; 1 unlocks 999-1000; 1 seen 1-9000; "
          "promotion 900-1100 => nothing"},
-        {"LeftBehindMayBeADeferredReleaseAfterALongFault",
-         "1 acquires 0-1 lease=20000; 1 unlocks 100-101 what=deferred_unlock; server-stop 50-3050; "
-         "1 seen 1-10000 => nothing"},
+        {"LeftBehindIsADeferredReleaseAfterALongFault",
+         "1 acquires 0-1 lease=300000; 1 unlocks 100-101 what=deferred_unlock; "
+         "server-stop 50-2300; 1 seen 1-8000 => nothing; 1 seen 1-290000 => left behind"},
         {"LeftBehindIsADeferredReleaseAfterAShortFault",
          "1 acquires 0-1 lease=20000; 1 unlocks 100-101 what=deferred_unlock; server-stop 50-2050; "
          "1 seen 1-10000 => left behind"},
@@ -356,6 +451,33 @@ INSTANTIATE_TEST_SUITE_P(
         {"ErrorAboutAMissingMasterIsExplainedByTheFailoverOfAnotherMaster",
          "1 unlocks 0-10 outcome=no-master; promotion 5-20 of=b => nothing"}}),
     [](const auto& one) { return std::string{one.param.name}; });
+
+// Two workers take turns with the timing of the lock "slow". After some releases, the waiter sleeps
+// until a probe wakes it.
+TEST(CheckerOfALongHistory, FindsEveryPlantedLostWakeup) {
+  std::mt19937 random{1};
+  Story story;
+  std::size_t planted = 0;
+  std::uint64_t called = 0, granted = 1;
+  for (int turn = 0; turn < 740; ++turn) {
+    const auto add = [&](const char* verb, std::uint64_t from, std::uint64_t to,
+                         const char* option) {
+      std::ostringstream step;
+      step << 1 + turn % 2 << ' ' << verb << ' ' << from << '-' << to << ' ' << option;
+      story.tell(Step{step.str()});
+    };
+    const auto released = granted + 200 + random() % 300;
+    add("acquires", called, granted, "lease=10000");
+    add("unlocks", released, released + 1, random() % 10 < 3 ? "what=deferred_unlock" : "");
+    const bool loses_wakeup = turn % 10 == 5;
+    if (loses_wakeup) ++planted;
+    called = granted + 5;
+    granted = loses_wakeup ? called + 3000 : released + 2;
+  }
+  const auto findings = story.report().findings;
+  EXPECT_EQ(findings.size(), planted);
+  for (const auto& finding : findings) EXPECT_EQ(finding.violation, Violation::lost_wakeup);
+}
 
 }  // namespace
 }  // namespace redis_lock_test::campaign

@@ -52,12 +52,26 @@ class DurableRedis {
     return uri_of(endpoint, "");
   }
 
-  void pause() { server_->pause(); }
-  void resume() { server_->resume(); }
-  void kill() { server_->kill(); }
+  void pause() {
+    server_->pause();
+    is_running_ = false;
+  }
+  void resume() {
+    server_->resume();
+    is_running_ = true;
+  }
+  void kill() {
+    server_->kill();
+    is_running_ = false;
+  }
   void restart() {
     const MovedClock moved{preloaded_, wall_clock_.path()};
     server_->restart();
+    is_running_ = true;
+  }
+  /// Waits for one reply if the server runs, so that the caller notices a stall, as of the disk.
+  void poll() {
+    if (is_running_) redis_->string("INFO", "cluster");
   }
 
   /// Deletes the append-only file. The server must not be running.
@@ -80,6 +94,7 @@ class DurableRedis {
   std::optional<RedisServer> server_;
   std::optional<Redis> redis_;
   std::deque<Proxy> proxies_;
+  bool is_running_ = true;
 };
 
 /// The base of the layouts that consist of independent DurableRedis servers.
@@ -87,6 +102,7 @@ class DurableServers : public Server {
  public:
   [[nodiscard]] Redis& redis(const std::string&) final { return nodes_.front().redis(); }
   [[nodiscard]] std::vector<Noticed> watch() final {
+    for (auto& node : nodes_) node.poll();
     if (steady_clock::now() >= next_cleanup_) {
       for (auto& node : nodes_) node.forget_commands();
       next_cleanup_ = steady_clock::now() + 2s;
@@ -107,6 +123,7 @@ class DurableServers : public Server {
                                     SeededRandom& dice, milliseconds longest_stop) {
     if (kind == "client-kill") return client_kill(redis.redis(), dice);
     if (kind == "script-flush") return script_flush(redis.redis());
+    if (kind == "maxclients") return limit_clients(redis.redis(), dice);
     if (is_refusal(kind)) return refuse_writes(redis.redis(), kind, dice);
     if (kind.rfind("link-", 0) == 0) {
       const auto link = dice.draw(0, 1) == 0 ? Link::first_proxy : Link::second_proxy;
@@ -140,7 +157,8 @@ class DurableServers : public Server {
   }
 
   [[nodiscard]] static Kinds with_common(Kinds kinds) {
-    kinds.all.insert(kinds.all.end(), {"client-kill", "script-flush"});
+    kinds.all.insert(kinds.all.end(), {"client-kill", "script-flush", "maxclients"});
+    kinds.aimed.emplace_back("maxclients");
     kinds.all.insert(kinds.all.end(), link_kinds.begin(), link_kinds.end());
     return kinds;
   }
@@ -156,9 +174,10 @@ class OneServer final : public DurableServers {
                        {{"server-stop", "server-kill", "server-empty", "server-forward",
                          "server-back", "flush-all", "reset"},
                         {"reset", "server-stop"},
-                        "",
+                        "maxclients",
                         {"server-stop", "server-kill", "client-kill"}}) {}
 
+  [[nodiscard]] bool supports(const Role&) const override { return true; }
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {
     const auto& [kind, name, ledgers, dice, board] = occasion;
     auto& redis = nodes_.front();
@@ -219,7 +238,9 @@ class QuorumServers final : public DurableServers {
                         {"node-freeze"}}) {}
 
   /// Only a Lock has a quorum form. A QuorumLock has no guarded writes, so the ledgers stay empty.
-  [[nodiscard]] bool has(Kind kind) const override { return kind == Kind::lock; }
+  [[nodiscard]] bool supports(const Role& role) const override {
+    return role.kind == Kind::lock && Server::supports(role);
+  }
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {
     // Waiters queue at the first node. A freeze there is long, so a pause follows in which the
     // checker can apply the rules that need undisturbed servers.

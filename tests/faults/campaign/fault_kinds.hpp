@@ -24,7 +24,13 @@ struct FaultKind {
     /// All servers stay healthy, so the fault excuses no stuck release and no stuck waiter.
     transparent = 1U << 5,
     /// The campaign has observed this event, and has not injected it.
-    observed = 1U << 6
+    observed = 1U << 6,
+    /// Renewals still work, so the fault excuses no lost lease.
+    spares_renewals = 1U << 7,
+    /// New connections fail, and open connections keep working.
+    limits_connections = 1U << 8,
+    /// Keys expire late, by at most the duration of the fault.
+    delays_expiry = 1U << 9
   };
 
   std::string_view name;
@@ -35,26 +41,29 @@ struct FaultKind {
 
 inline constexpr std::array fault_kinds{
     // Faults of a worker process.
-    FaultKind{"holder-stop"},       // SIGSTOP, usually for longer than the lease
-    FaultKind{"waiter-stop"},       // SIGSTOP, usually until after the waiter's turn has come
-    FaultKind{"holder-kill"},       // SIGKILL
-    FaultKind{"waiter-kill"},       // SIGKILL
-    FaultKind{"descriptor-limit"},  // `ulimit -n` is too low for the worker's threads
-    FaultKind{"client-clock"},      // the wall clocks of some workers jump by up to a day
+    FaultKind{"holder-stop"},   // SIGSTOP, usually for longer than the lease
+    FaultKind{"waiter-stop"},   // SIGSTOP, usually until after the waiter's turn has come
+    FaultKind{"holder-kill"},   // SIGKILL
+    FaultKind{"waiter-kill"},   // SIGKILL
+    FaultKind{"client-clock"},  // the wall clocks of some workers jump by up to a day
+    FaultKind{"descriptor-limit", FaultKind::limits_connections},  // a low `ulimit -n`
 
     // Faults of any server.
-    FaultKind{"client-kill"},                           // CLIENT KILL of one connection
-    FaultKind{"script-flush"},                          // SCRIPT FLUSH
-    FaultKind{"disk-full", FaultKind::refuses},         // MISCONF
-    FaultKind{"memory-full", FaultKind::refuses},       // OOM
-    FaultKind{"replicas-missing", FaultKind::refuses},  // NOREPLICAS
+    FaultKind{"client-kill"},                               // CLIENT KILL of one connection
+    FaultKind{"script-flush", FaultKind::spares_renewals},  // SCRIPT FLUSH
+    FaultKind{"disk-full", FaultKind::refuses},             // MISCONF
+    FaultKind{"memory-full", FaultKind::refuses | FaultKind::spares_renewals},  // OOM
+    FaultKind{"replicas-missing", FaultKind::refuses},                          // NOREPLICAS
+
+    // A fault of a single server, or of a node of a quorum.
+    FaultKind{"maxclients", FaultKind::limits_connections},
 
     // Faults of a single server.
     FaultKind{"server-stop"},  // SIGSTOP
     FaultKind{"server-kill"},  // SIGKILL, and a restart with the data
     FaultKind{"server-empty", FaultKind::frees | FaultKind::wipes},  // a restart without the data
     FaultKind{"server-forward", FaultKind::frees},  // the wall clock jumps, so leases end early
-    FaultKind{"server-back"},                       // the wall clock jumps, so leases end late
+    FaultKind{"server-back", FaultKind::delays_expiry},  // the wall clock jumps back
     FaultKind{"flush-all", FaultKind::frees | FaultKind::wipes | FaultKind::keeps_ledger},
     FaultKind{"reset", FaultKind::frees},  // an operator calls reset()
 

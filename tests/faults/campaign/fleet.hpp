@@ -34,7 +34,7 @@ class Fleet {
         board_(board),
         workers_(roles().size()) {
     for (int slot = 0; slot < size(); ++slot) {
-      if (server_.has(role(slot).kind)) start(slot);
+      if (server_.supports(role(slot))) start(slot);
     }
   }
   ~Fleet() {

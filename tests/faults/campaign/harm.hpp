@@ -76,6 +76,22 @@ inline Harm refuse_writes(Redis& redis, const std::string& kind, SeededRandom& d
   return harm;
 }
 
+/// Returns a fault that lowers `maxclients` to the number of open connections, or below it. The
+/// repair needs the connection of `redis`, so nothing may close that connection meanwhile.
+inline Harm limit_clients(Redis& redis, SeededRandom& dice) {
+  const auto usual = std::make_shared<std::string>();
+  const auto percent = static_cast<long long>(dice.draw(80, 100));
+  Harm harm{the_servers, "*", [&redis, usual, percent] {
+              *usual = redis.command("CONFIG", "GET", "maxclients").elements.at(1).text;
+              const auto most = std::max(1LL, redis.info("connected_clients") * percent / 100);
+              redis.string("CONFIG", "SET", "maxclients", most);
+            }};
+  harm.due += dice.draw_time(1000ms, 5000ms);
+  harm.peak = 1s;  // makes the service open further connections
+  harm.repair = [&redis, usual] { redis.string("CONFIG", "SET", "maxclients", *usual); };
+  return harm;
+}
+
 /// Returns a fault that pauses a server or a sentinel with SIGSTOP, for `time`.
 template <class Part>
 Harm stop(Part& part, milliseconds time, const std::string& names = "*",

@@ -63,7 +63,7 @@ struct Record {
   /// The number of the operation that acquired the lock. For a job, the number of its call_once().
   /// For an `applied` record, the number of the reading of the ledger.
   std::uint64_t hold = 0;
-  std::string outcome{};    ///< "ok", "busy", or the name of an error.
+  std::string outcome{};    ///< "ok", "busy", "cancelled", or the name of an error.
   std::uint64_t token = 0;  ///< The fencing token, or 0 without fencing.
   Time expires_at{};        ///< The end of the lease, according to the library.
   /// In a `result` or a `claim`, the longest lease that the holder has requested. In an `invoke`,
@@ -71,6 +71,8 @@ struct Record {
   milliseconds duration{};
   std::uint64_t permits = 1;  ///< How many holders the lock may have, including this one.
   std::string id{};           ///< The holder's id in Redis, or empty if it is unknown.
+  /// The form of the lock: "renewed" or "unrenewed" if it has a Client, and otherwise "borrowed".
+  std::string form{};
 };
 
 /// The `permits` of a read lock, which any number of readers may hold together.
@@ -101,7 +103,7 @@ inline void add_to_list(std::string& list, const std::string& item) {
        << record.process << ' ' << record.thread << ' ' << record.number << ' ' << word(record.what)
        << ' ' << word(record.name) << ' ' << record.hold << ' ' << word(record.outcome) << ' '
        << record.token << ' ' << count(record.expires_at) << ' ' << record.duration.count() << ' '
-       << record.permits << ' ' << word(record.id) << '\n';
+       << record.permits << ' ' << word(record.id) << ' ' << word(record.form) << '\n';
   return line.str();
 }
 
@@ -113,7 +115,7 @@ inline void add_to_list(std::string& list, const std::string& item) {
   std::istringstream words{std::string{line}};
   words >> event >> at >> record.process >> record.thread >> record.number >> record.what >>
       record.name >> record.hold >> record.outcome >> record.token >> expires_at >> duration >>
-      record.permits >> record.id;
+      record.permits >> record.id >> record.form;
   const auto found = std::find(event_names.begin(), event_names.end(), event);
   if (!words || words >> more || found == event_names.end())
     throw std::runtime_error("this is no record of a history: \"" + std::string(line) + '"');
@@ -121,7 +123,7 @@ inline void add_to_list(std::string& list, const std::string& item) {
   record.at = Time{nanoseconds{at}};
   record.expires_at = Time{nanoseconds{expires_at}};
   record.duration = milliseconds{duration};
-  for (auto* const text : {&record.what, &record.name, &record.outcome, &record.id}) {
+  for (auto* const text : {&record.what, &record.name, &record.outcome, &record.id, &record.form}) {
     if (*text == "-") text->clear();
   }
   return record;

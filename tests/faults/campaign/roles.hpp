@@ -27,10 +27,18 @@ enum class Link {
   slow_proxy     ///< A proxy that delays each reply.
 };
 
+/// The source of a worker's connections. A worker with a borrowed context has only one thread.
+enum class Access {
+  client,
+  borrowed,              ///< The worker's own hiredis context, without a timeout.
+  borrowed_with_timeout  ///< The worker's own hiredis context, with a timeout.
+};
+
 /// What the threads of a worker do.
 enum class Workload {
   fixed_names,  ///< They lock and unlock the names of their role, in all the ways that there are.
   polling,      ///< They call try_lock(), and so find a lock that has expired without a signal.
+  long_holds,   ///< They hold a lock for longer than its lease, and often extend() it afterwards.
   /// They lock short-lived names for a moment, like the handlers of a web service.
   requests,
   /// They hold a short-lived name, release it, and immediately wait for another that is held for
@@ -65,9 +73,17 @@ struct Role {
   std::size_t permits = 1;  ///< The capacity of a Semaphore.
   Workload workload = Workload::fixed_names;
   std::size_t lease_changes = 2;  ///< The percentage of holds that extend() to another lease.
+  Access access = Access::client;
+
+  /// Returns the Record::form of the worker's locks.
+  [[nodiscard]] std::string form() const {
+    if (access != Access::client) return "borrowed";
+    return renewed ? "renewed" : "unrenewed";
+  }
 
   [[nodiscard]] bool has_short_lived_names() const {
-    return workload != Workload::fixed_names && workload != Workload::polling;
+    return workload == Workload::requests || workload == Workload::batches ||
+           workload == Workload::command;
   }
 
   [[nodiscard]] redis_lock::Options options() const {
@@ -241,6 +257,61 @@ using Roles = std::vector<Role>;
   };
 }
 
+/// Returns the workers that reveal a lease that is not renewed, or an extend() that does not last.
+/// Their leases survive most faults of their proxies, so a hold continues after a failed renewal.
+[[nodiscard]] inline Roles renewal_roles() {
+  return {
+      {.names = {"backup"},
+       .link = Link::first_proxy,
+       .lease = 3s,
+       .workload = Workload::long_holds},
+      {.names = {"backup"},
+       .link = Link::second_proxy,
+       .lease = 3s,
+       .workload = Workload::long_holds},
+      {.names = {"index"},
+       .link = Link::first_proxy,
+       .threads = 2,
+       .lease = 3s,
+       .kind = Kind::shared_lock,
+       .workload = Workload::long_holds},
+      {.names = {"crew"},
+       .link = Link::second_proxy,
+       .threads = 4,
+       .lease = 3s,
+       .fencing = false,
+       .kind = Kind::semaphore,
+       .permits = 3,
+       .workload = Workload::long_holds},
+  };
+}
+
+/// Returns the workers with borrowed contexts, and a worker with a Client that queues among them.
+/// A borrowed waiter may sleep for the holder's lease, so even a doubled lease must stay below
+/// Bounds::patience.
+[[nodiscard]] inline Roles borrowed_roles() {
+  return {
+      {.names = {"brief", "renewed"},
+       .link = Link::second_proxy,
+       .lease = 600ms,
+       .renewed = false,
+       .access = Access::borrowed_with_timeout},
+      {.names = {"legacy"},
+       .lease = 4s,
+       .renewed = false,
+       .fencing = false,
+       .leisurely = true,
+       .access = Access::borrowed},
+      {.names = {"legacy"},
+       .link = Link::first_proxy,
+       .lease = 4s,
+       .renewed = false,
+       .leisurely = true,
+       .access = Access::borrowed_with_timeout},
+      {.names = {"legacy"}, .link = Link::tcp, .threads = 2, .lease = 4s, .leisurely = true},
+  };
+}
+
 /// Returns the workers of a service with many short-lived names, and three short-lived processes.
 [[nodiscard]] inline Roles service_roles() {
   const Role command{.names = {"task"},
@@ -279,8 +350,9 @@ using Roles = std::vector<Role>;
 [[nodiscard]] inline const Roles& roles() {
   static const Roles all = [] {
     Roles joined;
-    for (const auto& group : {short_lease_roles(), several_holder_roles(), wakeup_roles(),
-                              left_behind_roles(), slow_reply_roles(), service_roles()})
+    for (const auto& group :
+         {short_lease_roles(), several_holder_roles(), wakeup_roles(), left_behind_roles(),
+          slow_reply_roles(), renewal_roles(), borrowed_roles(), service_roles()})
       joined.insert(joined.end(), group.begin(), group.end());
     return joined;
   }();

@@ -107,8 +107,10 @@ class Server {
     return all;
   }
 
-  /// Returns whether the layout supports this class of lock.
-  [[nodiscard]] virtual bool has(Kind) const { return true; }
+  /// Returns whether the layout supports the locks of `role`.
+  [[nodiscard]] virtual bool supports(const Role& role) const {
+    return role.access == Access::client;
+  }
 
   /// Returns the campaign's own connection to the server of the lock `name`. That server must run.
   [[nodiscard]] virtual Redis& redis(const std::string& name) = 0;

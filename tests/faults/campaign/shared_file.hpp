@@ -59,7 +59,7 @@ class MovedClock {
   }
 };
 
-inline constexpr int most_workers = 32;
+inline constexpr int most_workers = 40;
 inline constexpr int most_threads = 5;
 
 /// Each short-lived name belongs to one of this many tenants, and has the hash tag of its tenant.

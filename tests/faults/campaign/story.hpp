@@ -146,12 +146,13 @@ class Story {
     records_.push_back(call);
   }
   /// Records an operation on the process's latest hold. The operation returns only if the step has
-  /// a second time.
+  /// a second time. The option `until` is what expires_at() returns afterwards.
   void call(int process, const Step& step, const std::string& usual, milliseconds from) {
     auto call = record(Event::invoke, from, process, step);
     call.number = ++number_;
     call.what = step.text("what", usual);
     call.hold = holds_[process];
+    call.permits = step.permits();
     const auto all_of_it = std::to_string((step.to - from).count());
     call.duration = milliseconds{std::stoll(step.text("lease", step.text("patience", all_of_it)))};
     records_.push_back(call);
@@ -159,6 +160,10 @@ class Story {
     call.event = Event::result;
     call.at = at(step.to);
     call.duration = {};
+    if (const auto until = step.text("until", ""); !until.empty()) {
+      call.expires_at = at(milliseconds{std::stoll(until)});
+      call.duration = records_.back().duration;
+    }
     call.outcome = step.text("outcome", "ok");
     call.id = step.text("id", "");
     records_.push_back(call);
@@ -212,6 +217,7 @@ class Story {
                                      const Step& step) {
     Record record{event, at(when), process};
     record.name = step.text("of", "a");
+    record.form = step.text("form", "renewed");
     return record;
   }
 

@@ -122,6 +122,8 @@ void Timeline::find_holds(const std::vector<Record>& records) {
     auto* const hold = hold_of(operation.process, operation.hold);
     if (!hold) continue;
     if (operation.unlocks()) hold->unlock = &operation;
+    if (operation.outcome == "lease_lost" && !hold->loss) hold->loss = &operation;
+    if (operation.what == "extend") hold->extensions.push_back(&operation);
     if (operation.what == "extend" && operation.duration > milliseconds::zero()) {
       hold->lease_changes.push_back(&operation);
       hold->longest_lease = std::max(hold->longest_lease, operation.duration);
@@ -133,6 +135,8 @@ void Timeline::find_holds(const std::vector<Record>& records) {
     const auto number = record.hold != 0 ? record.hold : record.number;
     auto* const hold = hold_of(record.process, number);
     if (!hold) contradict("a claim without a hold", record);
+    if (record.hold == 0) hold->lease = record.duration;
+    hold->promises.push_back({record.at, record.expires_at});
     hold->claimed_until = std::max(hold->claimed_until, promised_by(record, *hold));
     if (const auto from = record.expires_at - record.duration; from > hold->vouched_from) {
       hold->vouched_from = from;

@@ -21,6 +21,16 @@ struct Operation : Record {
   [[nodiscard]] bool is_deferred() const { return what == "deferred_unlock"; }
   [[nodiscard]] bool unlocks() const { return is_deferred() || what == "unlock"; }
   [[nodiscard]] bool succeeded() const { return returned && outcome == "ok"; }
+  /// Returns whether the call has reported an error.
+  [[nodiscard]] bool failed() const {
+    return returned && outcome != "ok" && outcome != "busy" && outcome != "cancelled";
+  }
+};
+
+/// One result of expires_at().
+struct Promise {
+  Time at;     ///< A time just before the call.
+  Time until;  ///< The time that the call returned.
 };
 
 /// A lock, a read lock or a permit, from its acquisition until its release or its process's end.
@@ -29,7 +39,11 @@ struct Hold {
   const Operation* unlock = nullptr;  ///< Null if the holder never began to unlock.
   /// The calls of extend() that name a lease, which may be shorter or longer than the usual one.
   std::vector<const Operation*> lease_changes{};
-  milliseconds longest_lease{};  ///< The longest lease that the holder has requested.
+  std::vector<const Operation*> extensions{};  ///< All calls of extend(), in their order.
+  std::vector<Promise> promises{};
+  const Operation* loss = nullptr;  ///< The first call that reported the lock as lost, or null.
+  milliseconds lease{};             ///< The lease with which the lock was acquired.
+  milliseconds longest_lease{};     ///< The longest lease that the holder has requested.
   /// The latest time until which expires_at() or owns_lock() has promised the lock to the holder.
   Time claimed_until = Time::min();
   /// Redis last granted or extended the hold between `vouched_from` and about `vouched_by`.

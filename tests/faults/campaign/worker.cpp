@@ -22,6 +22,7 @@
 
 #include "call_watcher.hpp"
 #include "history.hpp"
+#include "own_context.hpp"
 #include "roles.hpp"
 #include "shared_file.hpp"
 #include "support/awaited.hpp"
@@ -56,6 +57,7 @@ std::string outcome_of(const std::system_error& error) {
     for (const auto* const words : {"MISCONF", "OOM ", "NOREPLICAS"}) {
       if (text.find(words) != text.npos) return "refused";
     }
+    if (text.find("max number of clients") != text.npos) return "maxclients";
     for (const auto* const words : {"READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN",
                                     "UNBLOCKED", "no server of the cluster"}) {
       if (text.find(words) != text.npos) return "no-master";
@@ -127,6 +129,7 @@ class Contender {
   /// sometimes a reader and sometimes a writer.
   template <class AnyLock>
   void contend_for(std::deque<AnyLock>& locks) {
+    if (common_.role.workload == Workload::long_holds) report_connected();
     repeat([&] {
       auto& lock = locks[draw(0, locks.size() - 1)];
       if constexpr (std::is_same_v<AnyLock, SharedLock>) {
@@ -136,6 +139,14 @@ class Contender {
         }
       }
       take_turn(lock);
+    });
+  }
+
+  /// Contends like contend_for(), for `locks` that have borrowed `context`.
+  void contend_over(OwnContext& context, std::deque<Lock>& locks) {
+    repeat([&] {
+      if (!context.recover()) return sleep(50ms);
+      take_turn(locks[draw(0, locks.size() - 1)]);
     });
   }
 
@@ -218,7 +229,8 @@ class Contender {
   /// Sleeps between two turns, for as long as the role and the load demand.
   void pause() {
     const auto& role = common_.role;
-    if (role.workload == Workload::polling) return sleep(draw_time(20, 100));
+    if (role.workload == Workload::polling || role.workload == Workload::long_holds)
+      return sleep(draw_time(20, 100));
     if (role.workload == Workload::requests) {
       const auto is_peak = [&] { return steady_clock::now() < common_.board.peak_until.load(); };
       for (auto steps = draw(2, 15); steps > 0 && !is_peak(); --steps) sleep(100ms);
@@ -235,7 +247,11 @@ class Contender {
   template <class Side>
   void take_turn(Side& lock) {
     if (const auto hold = acquire(lock, draw_way())) {
-      section(lock, *hold);
+      if (common_.role.workload == Workload::long_holds) {
+        long_section(lock, *hold);
+      } else {
+        section(lock, *hold);
+      }
       release(lock, *hold);
     }
   }
@@ -296,6 +312,7 @@ class Contender {
     Record record{event, {}, common_.config.process, thread_};
     record.name = lock.name();
     record.hold = hold;
+    record.form = common_.role.form();
     record.permits = std::is_same_v<Side, Reading> ? any_number : common_.role.permits;
     return record;
   }
@@ -345,13 +362,17 @@ class Contender {
         operation(way.what, record(Event::invoke, lock, 0), way.time_limit, [&](Record& result) {
           constexpr bool may_await = !std::is_same_v<Side, Reading>;
           bool acquired = false;
-          awaits_ = may_await && chance(30);
+          awaits_ = may_await && common_.role.access == Access::client && chance(30);
           if (!awaits_) {
             acquired = acquire_by_thread(lock, way);
           } else if constexpr (may_await) {
             acquired = acquire_asynchronously(lock, way);
           }
-          if (!acquired) return false;
+          if (!acquired) {
+            if (outlasts_the_run(way) && common_.finish.stop_requested())
+              result.outcome = "cancelled";
+            return false;
+          }
           result.at = steady_clock::now();
           result.expires_at = end_of_lease(lock);
           result.token = token_of(lock);
@@ -431,6 +452,26 @@ class Contender {
     if (chance(10)) claim(lock, hold);
   }
 
+  /// The critical section of Workload::long_holds. Its first part depends on renewals, and its
+  /// second part on an extend() to twice the usual lease.
+  template <class Side>
+  void long_section(Side& lock, std::uint64_t hold) {
+    const auto lease = common_.role.lease;
+    const auto work_for = [&](milliseconds time) {
+      const auto end = steady_clock::now() + time;
+      while (claim(lock, hold) && steady_clock::now() < end && !common_.finish.stop_requested())
+        sleep(200ms);
+    };
+    work_for(lease + draw_time(100, 1000));
+    if constexpr (!std::is_same_v<Side, Reading>) {
+      if (chance(80)) {
+        extend(lock, hold, 2 * lease);
+        if (chance(30)) work_for(lease * 3 / 2);
+      }
+    }
+    update(lock, hold);
+  }
+
   /// Returns a lease that is shorter than a delayed reply, or any lease up to twice the usual one.
   [[nodiscard]] milliseconds draw_lease() {
     return chance(40) ? draw_time(5, 50)
@@ -452,8 +493,7 @@ class Contender {
   /// Returns the time until which the holder may rely on the lock.
   ///
   /// A read lock has no expires_at(). Its lease counts from no earlier than the call, less the time
-  /// by which the library reports a loss early. If a lock is renewed, the next renewal takes back
-  /// what extend() has added beyond the usual lease.
+  /// by which the library reports a loss early.
   template <class Side>
   [[nodiscard]] Time end_of_lease([[maybe_unused]] const Side& lock) const {
     if constexpr (std::is_same_v<Side, Reading>) {
@@ -461,9 +501,8 @@ class Contender {
       return begun_ + lease -
              (common_.role.renewed ? std::min<milliseconds>(lease / 10, 100ms) : 0ms);
     } else {
-      const auto next_renewal = steady_clock::now() + common_.role.lease * 9 / 10;
-      const bool may_shrink = common_.role.renewed && longest_lease_ > common_.role.lease;
-      return may_shrink ? std::min(lock.expires_at(), next_renewal) : lock.expires_at();
+      const auto end = lock.expires_at();
+      return lock.owns_lock() ? end : begun_;  // a lost lock promises nothing
     }
   }
 
@@ -586,7 +625,22 @@ void run_workload(Common& common, UsageMeter& meter, const Where& where) {
   });
 }
 
+/// Runs the worker's role on Locks that borrow one hiredis context.
+void run_borrowed(Common& common, UsageMeter& meter, const std::string& uri) {
+  const auto endpoint = redis_lock::Endpoint::parse(uri);
+  OwnContext context{endpoint, common.role.access == Access::borrowed_with_timeout};
+  auto options = common.options();
+  // A borrowed context has no namespace, so the prefixes must include it.
+  for (auto* const prefix : {&options.key_prefix, &options.signal_prefix, &options.fence_prefix})
+    *prefix = redis_lock::Client{endpoint}.key(*prefix);
+  std::deque<Lock> locks;
+  for (const auto& name : common.role.names) locks.emplace_back(context.get(), name, options);
+  run_threads(common, meter,
+              [&](Contender& contender, int) { contender.contend_over(context, locks); });
+}
+
 void run_role(Common& common, UsageMeter& meter, const std::vector<std::string>& uris) {
+  if (common.role.access != Access::client) return run_borrowed(common, meter, uris.front());
   const std::vector<redis_lock::Client> nodes(uris.begin(), uris.end());
   if (nodes.size() > 1) return run_workload<redis_lock::QuorumLock>(common, meter, nodes);
   const auto& client = nodes.front();
