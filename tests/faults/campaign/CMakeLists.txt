@@ -3,7 +3,7 @@
 
 add_library(redis_lock_campaign_checker OBJECT checker.cpp check_exclusion.cpp check_tokens.cpp check_updates.cpp
   check_waits.cpp check_left_behind.cpp check_jobs.cpp check_leases.cpp check_resources.cpp timeline.cpp)
-set_target_properties(redis_lock_campaign_checker PROPERTIES UNITY_BUILD ON
+set_target_properties(redis_lock_campaign_checker PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0
   CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_campaign_checker PRIVATE redis_lock_warnings)
 redis_lock_test(redis_lock_campaign_checker_test
@@ -27,40 +27,52 @@ target_link_libraries(redis_lock_wall_clock PRIVATE redis_lock_warnings)
 target_compile_options(redis_lock_wall_clock PRIVATE -fno-sanitize=all)
 target_link_options(redis_lock_wall_clock PRIVATE -fno-sanitize=all)
 
-# The two programs differ only in campaign.cpp, and in the compiled library that they link.
-add_library(redis_lock_campaign_parts OBJECT ${optional} worker.cpp servers.cpp)
+# The programs differ only in mistake.cpp, and in the compiled library that they link.
+add_library(redis_lock_campaign_parts OBJECT ${optional} campaign.cpp worker.cpp servers.cpp)
+set_source_files_properties(campaign.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 set_target_properties(redis_lock_campaign_parts PROPERTIES UNITY_BUILD ON
   CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_include_directories(redis_lock_campaign_parts PRIVATE ../..)
 target_link_libraries(redis_lock_campaign_parts PRIVATE redis_lock::compiled redis_lock_warnings)
+target_compile_definitions(redis_lock_campaign_parts PRIVATE
+  REDIS_LOCK_WALL_CLOCK_LIBRARY="$<TARGET_FILE:redis_lock_wall_clock>")
 
-function(redis_lock_campaign name)
-  add_executable(redis_lock_${name} ${optional} campaign.cpp
+# Adds a program with a Mistake from mistake.hpp. The remaining arguments are the libraries to link.
+function(redis_lock_campaign name mistake)
+  add_executable(redis_lock_${name} ${optional} mistake.cpp
     $<TARGET_OBJECTS:redis_lock_campaign_parts> $<TARGET_OBJECTS:redis_lock_campaign_checker>)
   set_target_properties(redis_lock_${name} PROPERTIES
     OUTPUT_NAME ${name} CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
   target_link_libraries(redis_lock_${name} PRIVATE ${ARGN} redis_lock_warnings redis_lock_test_support)
-  target_compile_definitions(redis_lock_${name} PRIVATE
-    REDIS_LOCK_WALL_CLOCK_LIBRARY="$<TARGET_FILE:redis_lock_wall_clock>")
+  target_compile_definitions(redis_lock_${name} PRIVATE REDIS_LOCK_MISTAKE=${mistake})
   add_dependencies(redis_lock_${name} redis_lock_wall_clock)
 endfunction()
 
-redis_lock_campaign(campaign redis_lock::compiled)
+# Adds a program whose mistake is in the Lua scripts. The remaining arguments are for sed, which edits the scripts in a
+# copy of the compiled library. Each new text must be as long as the old text. The digests do not change. No server
+# knows these digests, so the library always sends the changed texts.
+function(redis_lock_campaign_with_edited_scripts name mistake)
+  set(library ${CMAKE_CURRENT_BINARY_DIR}/libredis_lock_${mistake}.a)
+  add_custom_command(OUTPUT ${library} DEPENDS redis_lock_compiled VERBATIM
+    COMMAND ${CMAKE_COMMAND} -E copy $<TARGET_FILE:redis_lock_compiled> ${library}
+    COMMAND ${CMAKE_COMMAND} -E env LC_ALL=C sed -i -z ${ARGN} ${library})
+  add_custom_target(redis_lock_${mistake} DEPENDS ${library})
+  redis_lock_campaign(${name} ${mistake} ${library} redis_lock::redis_lock)
+  add_dependencies(redis_lock_${name} redis_lock_${mistake})
+endfunction()
 
-# The checker must find two deliberate mistakes: readers ignore the writer gate, and a Semaphore grants one permit too
-# many. sed writes them over the scripts in a copy of the compiled library, with texts of the same length. The digests
-# do not change. No server knows these digests, so the library always sends the changed texts.
-set(faulty_library ${CMAKE_CURRENT_BINARY_DIR}/libredis_lock_faulty.a)
-add_custom_command(OUTPUT ${faulty_library} DEPENDS redis_lock_compiled VERBATIM
-  COMMAND ${CMAKE_COMMAND} -E copy $<TARGET_FILE:redis_lock_compiled> ${faulty_library}
-  COMMAND ${CMAKE_COMMAND} -E env LC_ALL=C sed -i
-    -e "s/if KEYS.3. and redis.call('GET', KEYS.3.) then return {0/if KEYS[3] and false                      then return {0/"
-    -e "s/redis.call('ZCARD', KEYS.1.) >= tonumber/redis.call('ZCARD', KEYS[1]) >  tonumber/" ${faulty_library})
-add_custom_target(redis_lock_faulty DEPENDS ${faulty_library})
-redis_lock_campaign(faulty_campaign ${faulty_library} redis_lock::redis_lock)
-add_dependencies(redis_lock_faulty_campaign redis_lock_faulty)
-target_compile_definitions(redis_lock_faulty_campaign PRIVATE REDIS_LOCK_SEPARATE_COMPILATION)
-target_compile_definitions(redis_lock_faulty_campaign PRIVATE REDIS_LOCK_FAULTY_PROTOCOL)
+redis_lock_campaign(campaign none redis_lock::compiled)
+redis_lock_campaign(faulty_campaign_no_renewal no_renewal redis_lock::compiled)
+redis_lock_campaign_with_edited_scripts(faulty_campaign extra_holders
+  -e "s/if KEYS.3. and redis.call('GET', KEYS.3.) then return {0/if KEYS[3] and false                      then return {0/"
+  -e "s/redis.call('ZCARD', KEYS.1.) >= tonumber/redis.call('ZCARD', KEYS[1]) >  tonumber/")
+# The last character of the holder's id decides whether a release pushes its signal.
+string(CONCAT always_signal "redis.call('DEL', KEYS.2.).redis.call('LPUSH', KEYS.2., 1)."
+  "redis.call('PEXPIRE', KEYS.2., ARGV.2.).redis.call('DEL', KEYS.1.)")
+string(CONCAT sometimes_signal "local r, k = redis.call, KEYS[2] r('DEL', k, KEYS[1]) "
+  "if id:byte(-1)%3 > 0 then r('LPUSH', k, 1) r('PEXPIRE', k, ARGV[2]) end")
+redis_lock_campaign_with_edited_scripts(faulty_campaign_no_signal no_signal
+  -e "s/${always_signal}/${sometimes_signal}/")
 
 # These runs have fixed seeds, so that they inject the same faults every time. run.sh draws new seeds.
 if(run_campaign)
@@ -69,6 +81,12 @@ if(run_campaign)
   set_tests_properties(campaign.short PROPERTIES LABELS campaign TIMEOUT 300 COST 1000)
   add_test(NAME campaign.finds_faulty_protocol COMMAND redis_lock_faulty_campaign --seconds 5 --seed 1)
   set_tests_properties(campaign.finds_faulty_protocol PROPERTIES LABELS campaign TIMEOUT 120)
+  foreach(mistake no_signal no_renewal)
+    # The run ends when the mistake is found, usually after 30 s. Stalls of a busy machine can hide it for longer.
+    add_test(NAME campaign.finds_${mistake}
+      COMMAND redis_lock_faulty_campaign_${mistake} --seconds 480 --seed 1 --load 1)
+    set_tests_properties(campaign.finds_${mistake} PROPERTIES LABELS campaign TIMEOUT 600)
+  endforeach()
   foreach(servers sentinel cluster quorum)
     add_test(NAME campaign.${servers}
       COMMAND redis_lock_campaign --servers ${servers} --seconds 25 --seed 1)

@@ -14,8 +14,8 @@
 //   --check FOLDER    checks a kept history, and runs nothing; give --servers and --delay again
 //
 // Exits with 0 if there is no violation, with 1 if there is one, and with 2 if the run has failed.
-// The program faulty_campaign has deliberate mistakes in its scripts, and exits with 0 if the
-// checker finds them.
+// The programs faulty_campaign, faulty_campaign_no_signal and faulty_campaign_no_renewal each have a
+// deliberate Mistake, and exit with 0 if the checker finds it.
 
 #include <atomic>
 #include <csignal>
@@ -31,6 +31,7 @@
 #include "checker.hpp"
 #include "distance.hpp"
 #include "holder_sampler.hpp"
+#include "mistake.hpp"
 #include "nemesis.hpp"
 #include "roles.hpp"
 #include "server.hpp"
@@ -114,6 +115,23 @@ void print(const Finding& finding, const Report& report) {
             << finding.text << std::endl;
 }
 
+/// Returns the violation that this program's Mistake causes, if faults would excuse that violation.
+/// Such a program injects no faults, and runs until the violation is found.
+std::optional<Violation> awaited_violation() {
+  if (mistake() == Mistake::no_signal) return Violation::lost_wakeup;
+  if (mistake() == Mistake::no_renewal) return Violation::not_renewed;
+  return std::nullopt;
+}
+
+/// Returns the first finding that is a reason to end the run, or null if there is none.
+const Finding* decisive_finding(const Report& report) {
+  const auto awaited = awaited_violation();
+  for (const auto& finding : report.findings) {
+    if (!awaited || finding.violation == *awaited) return &finding;
+  }
+  return nullptr;
+}
+
 /// Checks the history in the background while it is still being written, so that a run can end soon
 /// after its first violation. Each check reads the whole history, so the intervals grow.
 class InterimChecker {
@@ -142,8 +160,9 @@ class InterimChecker {
   [[nodiscard]] bool finds_before(Time watched_until) const {
     const auto report = check(read_history(folder_).records, bounds_);
     const auto until = std::min(watched_until, report.complete_until) - bounds_.settle();
-    if (report.findings.empty() || report.findings.front().at >= until) return false;
-    print(report.findings.front(), report);
+    const auto* const finding = decisive_finding(report);
+    if (!finding || finding->at >= until) return false;
+    print(*finding, report);
     return true;
   }
 
@@ -201,8 +220,13 @@ bool run(const Arguments& arguments, const Setup& setup, const std::string& fold
   const HolderSampler sampler{*server, timeouts + "retry_for=0", history};
   Nemesis nemesis{{*server, fleet, ledgers, *board, workers_clock}, history, arguments.seed};
   InterimChecker interim{folder, bounds, *server};
-  nemesis.inject_until(
-      steady_clock::now() + arguments.time, [&] { return interim.poll(); }, interrupted);
+  const auto end = steady_clock::now() + arguments.time;
+  if (awaited_violation()) {
+    nemesis.watch_until(end, [&] { return interrupted || interim.poll(); });
+  } else {
+    nemesis.inject_until(
+        end, [&] { return interim.poll(); }, interrupted);
+  }
   if (interrupted) throw std::runtime_error("interrupted");
   fleet.finish([&] { nemesis.watch(); });
   ledgers.read();
@@ -220,10 +244,9 @@ void print(const Report& report, std::size_t cut_lines) {
     print(report.findings[i], report);
 }
 
-#ifdef REDIS_LOCK_FAULTY_PROTOCOL
 /// Returns whether the checker has found readers that overlap a writer, and more holders than
 /// permits, but no overlap on a Lock.
-bool is_as_expected(const Report& report) {
+bool has_extra_holders(const Report& report) {
   const auto overlaps_of = [&](Kind kind) {
     const auto count = std::count_if(
         report.findings.begin(), report.findings.end(), [kind](const Finding& finding) {
@@ -235,9 +258,12 @@ bool is_as_expected(const Report& report) {
   return overlaps_of(Kind::shared_lock) > 0 && overlaps_of(Kind::semaphore) > 0 &&
          overlaps_of(Kind::lock) == 0;
 }
-#else
-bool is_as_expected(const Report& report) { return report.findings.empty(); }
-#endif
+
+bool is_as_expected(const Report& report) {
+  if (mistake() == Mistake::none) return report.findings.empty();
+  if (mistake() == Mistake::extra_holders) return has_extra_holders(report);
+  return decisive_finding(report) != nullptr;
+}
 
 /// Checks the history in `folder`, prints the report, and returns whether it is as expected.
 bool is_clean(const std::string& folder, const Arguments& arguments) {
@@ -273,7 +299,7 @@ bool campaign(const Arguments& arguments) {
   try {
     const bool was_cut_short = run(arguments, setup, folder);
     if (is_clean(folder, arguments)) {
-      if (was_cut_short)
+      if (was_cut_short && mistake() == Mistake::none)
         throw std::runtime_error(
             "the run has ended early, at a finding that the complete history in " + folder +
             " excuses");

@@ -70,6 +70,15 @@ class Nemesis {
     }
   }
 
+  /// Keeps the workers running without any fault, until `end` or until `should_stop()` returns true.
+  void watch_until(Time end, const std::function<bool()>& should_stop) {
+    while (steady_clock::now() < end && !should_stop()) {
+      victims_.fleet.maintain();
+      watch();
+      std::this_thread::sleep_for(20ms);
+    }
+  }
+
   /// Records the faults that the servers have been observed to have. Call it regularly, even after
   /// the last injected fault.
   void watch() {

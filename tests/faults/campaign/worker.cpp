@@ -22,6 +22,7 @@
 
 #include "call_watcher.hpp"
 #include "history.hpp"
+#include "mistake.hpp"
 #include "own_context.hpp"
 #include "roles.hpp"
 #include "shared_file.hpp"
@@ -111,6 +112,7 @@ struct Common {
 
   [[nodiscard]] redis_lock::Options options() const {
     auto options = role.options();
+    if (mistake() == Mistake::no_renewal) options.auto_renewal = false;
     options.id_prefix = id_prefix_of(config.process);
     options.on_error = [](const redis_lock::Error& error) { unlock_outcome = outcome_of(error); };
     return options;
