@@ -194,7 +194,8 @@ class SentinelFleet final : public Members {
   void fail_over() {
     for (auto& sentinel : sentinels_) {
       if (!sentinel->is_running()) continue;
-      sentinel->redis().command("SENTINEL", "FAILOVER", sentinel_master_name);
+      // A sentinel refuses while another failover runs, or while it has no suitable replica.
+      (void)sentinel->redis().try_command("SENTINEL", "FAILOVER", sentinel_master_name);
       return;
     }
   }

@@ -170,7 +170,8 @@ class ClusterServers final : public ReplicatedServers<ClusterFleet> {
   [[nodiscard]] Harm hand_over(Index master, Index replica) {
     const auto begin = [this, replica] {
       heir_ = replica;
-      fleet_.member(replica).redis().command("CLUSTER", "FAILOVER");
+      // A replica refuses while it considers its master failed. The fault then times out.
+      (void)fleet_.member(replica).redis().try_command("CLUSTER", "FAILOVER");
     };
     auto harm = fail_over(names_at(master), begin, [this] { return !heir_; });
     harm.repair = [this] { heir_.reset(); };

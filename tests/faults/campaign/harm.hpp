@@ -19,7 +19,7 @@ inline Harm client_kill(Redis& redis, SeededRandom& dice, const std::string& nam
 }
 
 inline Harm script_flush(Redis& redis, const std::string& names = "*") {
-  return {the_servers, names, [&redis] { (void)redis.command("SCRIPT", "FLUSH"); }};
+  return {the_servers, names, [&redis] { (void)redis.try_command("SCRIPT", "FLUSH"); }};
 }
 
 /// Makes the latest snapshot of a server a failed one. The server then replies MISCONF to writes
@@ -36,7 +36,7 @@ inline void fail_a_snapshot(Redis& redis) {
   std::filesystem::create_directory(dump);
   require_soon("a failed snapshot", [&] {
     if (has_failed()) return "";
-    redis.command("BGSAVE", "SCHEDULE");
+    (void)redis.try_command("BGSAVE", "SCHEDULE");  // refused while the previous snapshot runs
     std::this_thread::sleep_for(100ms);  // the server polls for the result at this interval
     return "it has not failed";
   });
@@ -59,14 +59,15 @@ inline Harm refuse_writes(Redis& redis, const std::string& kind, SeededRandom& d
   const auto set = [&redis, name = setting.name](const char* value) {
     // Sentinel closes the connections of a server whose role it changes.
     require_soon(name, [&] {
-      const auto reply = redis.command("CONFIG", "SET", name, value);
+      const auto reply = redis.try_command("CONFIG", "SET", name, value);
       return reply.is_error() ? reply.text : "";
     });
   };
   Harm harm{the_servers, names, [&redis, kind, set, setting] {
               if (kind == "disk-full") {
                 // Otherwise Redis 7 aborts if a failover makes it a replica meanwhile.
-                redis.say("CONFIG SET replica-ignore-disk-write-errors yes");
+                // Earlier versions lack the setting.
+                (void)redis.try_say("CONFIG SET replica-ignore-disk-write-errors yes");
                 fail_a_snapshot(redis);
               }
               set(setting.refusing);

@@ -21,7 +21,7 @@ class Ledgers {
   void read() {
     ++number_;
     for (const auto& name : names_)
-      write(name, server_of(name).command("LRANGE", ledger_of(name), 0, -1));
+      write(name, server_of(name).try_command("LRANGE", ledger_of(name), 0, -1));
   }
 
   /// Reads all ledgers and runs FLUSHALL, atomically. Works only with a single server.
@@ -30,7 +30,7 @@ class Ledgers {
     redis.command("MULTI");
     for (const auto& name : names_) redis.command("LRANGE", ledger_of(name), 0, -1);
     redis.command("FLUSHALL");
-    const auto replies = redis.command("EXEC");
+    const auto replies = redis.try_command("EXEC");
     if (replies.elements.size() != names_.size() + 1) refuse(replies);
     ++number_;
     for (std::size_t i = 0; i < names_.size(); ++i) write(names_[i], replies.elements[i]);
