@@ -55,6 +55,10 @@ class Leases : OneLock {
   void check_extensions(const Hold& hold) const {
     // Redis may still run an extend() that got no reply, so its lease caps all later extensions.
     auto cap = milliseconds::max();
+    // A QuorumLock may also lack the reply to the command that has shortened its claim: see
+    // "Waiting" in docs/quorum.md.
+    if (bounds.is_quorum && hold.acquisition->waits() && hold.lease < bounds.claim)
+      cap = hold.lease;
     const auto& calls = hold.extensions;
     for (std::size_t i = 0; i < calls.size(); ++i) {
       const auto& call = *calls[i];

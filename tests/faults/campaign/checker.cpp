@@ -55,7 +55,7 @@ bool is_explained(const Operation& operation, const OneLock& one, const Spans& f
     // An unlock() repeats the error of an earlier unlock(), until the Client has reconnected.
     if (error == "maxclients") span.begin -= one.bounds.settle();
     // If the lease expires during the extend() of a QuorumLock, the error can repeat an earlier
-    // refusal of a node: see "When nodes fail" in docs/quorum.md.
+    // refusal of a node: see the comment on QuorumLock.
     if (one.bounds.is_quorum && operation.what == "extend" &&
         may_have_expired_during(operation, one))
       span.begin = Time::min();

@@ -301,6 +301,10 @@ INSTANTIATE_TEST_SUITE_P(
         {"ExtensionMustLastUntilTheNextExtension",
          "1 acquires 0-10; 1 extends 100-110 lease=10000 until=10000; "
          "1 claims 3000-3900 => short extension; 1 extends 2900-2910 lease=1000 => nothing"},
+        {"ExtensionOfAQuorumIsCappedOnlyByALeaseShorterThanAClaim",
+         "quorum; 1 acquires 0-10 lease=3000; 1 extends 20-30 lease=9000 until=2900 => nothing; "
+         "2 acquires 0-10 lease=4500 of=b; "
+         "2 extends 20-30 lease=9000 until=4400 of=b => short extension"},
         {"ExtensionMustLastInRedis",
          "1 acquires 0-10; 1 extends 100-110 lease=10000 until=10000; 2 holds 5000-5100; "
          "1 unlocks 6000-6010 outcome=lease_lost => overlap, lost early"},

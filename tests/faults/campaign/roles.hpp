@@ -259,15 +259,16 @@ using Roles = std::vector<Role>;
 
 /// Returns the workers that reveal a lease that is not renewed, or an extend() that does not last.
 /// Their leases survive most faults of their proxies, so a hold continues after a failed renewal.
+/// The lease of "backup" is as long as a claim, so that no claim caps its extensions on a quorum.
 [[nodiscard]] inline Roles renewal_roles() {
   return {
       {.names = {"backup"},
        .link = Link::first_proxy,
-       .lease = 3s,
+       .lease = 4500ms,
        .workload = Workload::long_holds},
       {.names = {"backup"},
        .link = Link::second_proxy,
-       .lease = 3s,
+       .lease = 4500ms,
        .workload = Workload::long_holds},
       {.names = {"index"},
        .link = Link::first_proxy,
