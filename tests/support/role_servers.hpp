@@ -50,8 +50,9 @@ class RoleServers : public QuorumServers {
     for (auto& redis : all()) {
       std::vector<std::string> here;
       if (role_ == Role::reader || role_ == Role::permit) {
-        redis.command("ZREMRANGEBYSCORE", key(), "-inf", server_time(redis));
-        here = ids_in(redis, key());
+        const auto unexpired =
+            redis.command("ZRANGEBYSCORE", key(), server_time(redis) + 1, "+inf");
+        for (const auto& id : unexpired.elements) here.push_back(id.text);
       } else if (const auto id = redis.string("GET", key())) {
         here = {*id};
       }
