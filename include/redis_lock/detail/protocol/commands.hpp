@@ -133,8 +133,13 @@ class Commands {
   }
   /// Writes a RESP header such as "$5\r\n" at `at`. Returns the address after the header.
   static char* write_header(char* at, char type, std::size_t count) {
-    *at = type;
-    at = std::to_chars(at + 1, at + max_header_size - 2, count).ptr;
+    *at++ = type;
+    if (count < 100) {  // the usual case, for which std::to_chars() is slow
+      if (count >= 10) *at++ = static_cast<char>('0' + count / 10);
+      *at++ = static_cast<char>('0' + count % 10);
+    } else {
+      at = std::to_chars(at, at + max_header_size - 3, count).ptr;
+    }
     *at++ = '\r';
     *at++ = '\n';
     return at;

@@ -48,12 +48,10 @@ class IdSource {
     // Copies of a virtual machine may get the same random bits until their kernels reseed. They are
     // unlikely to read the same nanosecond too, so the time is mixed in.
     const auto time = std::chrono::steady_clock::now().time_since_epoch().count();
-    auto position = prefix_.size();
-    std::string id(position + 32, '0');
-    prefix_.copy(id.data(), position);
-    for (const auto half : {random[0] ^ static_cast<std::uint64_t>(time), random[1]}) {
-      for (int shift = 60; shift >= 0; shift -= 4)
-        id[position++] = "0123456789abcdef"[(half >> shift) & 15];
+    std::string id(prefix_.size() + 32, '0');
+    auto* digit = id.data() + prefix_.copy(id.data(), prefix_.size());
+    for (auto half : {random[0] ^ static_cast<std::uint64_t>(time), random[1]}) {
+      for (int i = 0; i < 16; ++i, half <<= 4) *digit++ = "0123456789abcdef"[half >> 60];
     }
     return id;
   }
