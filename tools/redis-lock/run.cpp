@@ -241,8 +241,8 @@ struct CommandOutcome {
   bool was_asked_to_stop = false;
 };
 
-/// Starts the command, unless the lock is already lost, and supervises it until it has ended. If
-/// the system fails, releases the lock and throws.
+/// Starts the command, unless the lock is already lost, and supervises it until it has ended. A
+/// failed exec becomes an exit status. After any other exception, releases the lock and rethrows.
 CommandOutcome run_command(Guardian& guardian, const Signals& signals, const LockOrPermit& lockable,
                            const std::atomic<bool>& lost, const RunOptions& run) {
   CommandOutcome outcome;

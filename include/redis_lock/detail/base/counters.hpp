@@ -1,6 +1,6 @@
 #pragma once
 
-// The statistics of a Client. Both its connections and its locks count in them.
+// The counters for Client::stats(), which the Client's connections and locks update.
 
 #include <algorithm>
 #include <chrono>

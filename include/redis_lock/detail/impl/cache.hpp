@@ -317,7 +317,8 @@ struct CacheRequest {
 }
 
 /// Returns a newly computed value. If the caller has acquired the lock and still holds it, also
-/// stores the value, and then updates `refresh_by` for it. A failure to store goes to on_error.
+/// stores the value. `refresh_by` then becomes the value's expiry if the value is already due for a
+/// refresh, and is cleared otherwise. A failure to store goes to on_error.
 [[nodiscard]] inline std::string compute_and_store(CacheRequest& request, ValueLock& mutex,
                                                    bool is_acquired,
                                                    std::optional<Time>& refresh_by) {
@@ -352,7 +353,8 @@ struct CacheRequest {
   return value;
 }
 
-/// Returns the refreshed value. The caller holds the lock. `refresh_by` belongs to the old value.
+/// Returns the refreshed value. The caller holds the lock. `refresh_by` is a time shortly before
+/// the old value expires.
 [[nodiscard]] inline std::string refresh_under_lock(CacheRequest& request, ValueLock& mutex,
                                                     std::optional<Time> refresh_by) {
   // If the value still needs a refresh afterwards, every further call would run create() again.

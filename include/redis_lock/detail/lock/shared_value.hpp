@@ -125,7 +125,8 @@ class SharedValue : Pinned {
  private:
   /// Returns the time until which this caller waits for the running computation of `other`.
   [[nodiscard]] Time awaits_until(const SharedValue& other) const {
-    // Callers that do not wait still await each other, or they would all compute at the same time.
+    // Callers whose max_wait is 0 wait only for each other. Otherwise they would all compute at
+    // the same time.
     if (max_wait_ == milliseconds::zero())
       return other.max_wait_ == max_wait_ ? never : Time::min();
     // Later callers with a shorter max_wait may keep overtaking this one, and keep failing. If each

@@ -47,8 +47,8 @@ struct OperationLimits {
   /// True if each reply is useful without the others, as in a batch of releases. The failure of an
   /// ASK target then loses only the redirected replies.
   bool has_independent_replies = false;
-  /// True if the operation reserves its connection when the server lacks a reserved one. A release
-  /// saves that time, because the Client usually holds no lock afterwards.
+  /// True if the operation reserves its connection when the server lacks a reserved one. False for
+  /// a release, because the Client usually holds no lock afterwards.
   bool reserves_connection = true;
 };
 

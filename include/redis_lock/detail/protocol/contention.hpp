@@ -25,7 +25,7 @@ struct Contention {
   /// release may be about to wake a waiter.
   bool has_unconfirmed_release = false;
   /// True if the lock has passed to another client while a waiter on a borrowed context was
-  /// blocked, and one short BLPOP would not have been enough for any later acquisition.
+  /// blocked. Becomes false again when an acquisition takes less time than one short BLPOP.
   bool was_overtaken = false;
 
   /// Returns whether the lock is hot: the last short_waits_to_become_hot waits were all short. The

@@ -117,8 +117,8 @@ class Node : Pinned {
   /// dead, too.
   ///
   /// If the Client also holds a Lock, one connection is first reserved for that Lock. Set
-  /// `is_for_holder` to skip that step: a held QuorumLock needs the last connection just as much,
-  /// and never blocks it.
+  /// `is_for_holder` to skip that step: a held QuorumLock may need the last connection to keep its
+  /// own lease, and sends no blocking command on it.
   [[nodiscard]] std::unique_ptr<Connection> take_connection(bool replaces, bool is_for_holder) {
     if (auto late = has_overdue_connection_ ? take_recovered_connection() : nullptr) return late;
     if (auto opened = replaces ? take_new_connection() : nullptr) return opened;
