@@ -50,8 +50,7 @@ class RoleServers : public QuorumServers {
     for (auto& redis : all()) {
       std::vector<std::string> here;
       if (role_ == Role::reader || role_ == Role::permit) {
-        const auto unexpired =
-            redis.command("ZRANGEBYSCORE", key(), server_time(redis) + 1, "+inf");
+        const auto unexpired = redis.command("ZRANGEBYSCORE", key(), server_time(redis), "+inf");
         for (const auto& id : unexpired.elements) here.push_back(id.text);
       } else if (const auto id = redis.string("GET", key())) {
         here = {*id};
