@@ -68,8 +68,11 @@ TEST_P(DemotedPrimary, CausesNoFalseLossInARenewal) {
   const Client client{address.uri()};
   Lock lock{client, "job", renewed_for(3s)};
   hold_across_failover(lock);
-  EXPECT_TRUE(eventually([&] { return next.calls_of("pexpire") > 0 || !lock.owns_lock(); }));
+  const auto first_end = lock.expires_at();
+  EXPECT_TRUE(
+      eventually([&] { return lock.expires_at() > first_end + 500ms || !lock.owns_lock(); }));
   EXPECT_TRUE(lock.owns_lock());
+  EXPECT_GT(next.calls_of("pttl"), 0);  // the renewal has found its id there, with a longer lease
 }
 
 TEST_P(DemotedPrimary, CausesNoFalseLossInAGuardedWrite) {
