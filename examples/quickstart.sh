@@ -19,7 +19,8 @@ have() { command -v "$1" >/dev/null 2>&1; }
 
 have_hiredis() {
   have pkg-config && pkg-config --exists hiredis && return
-  for prefix in /usr /usr/local "${HOMEBREW_PREFIX:-/opt/homebrew}"; do
+  # Search in the compiler's order, so that the library matches the headers.
+  for prefix in /usr/local /usr "${HOMEBREW_PREFIX:-/opt/homebrew}"; do
     if [ -e "$prefix/include/hiredis/hiredis.h" ]; then
       export CMAKE_PREFIX_PATH="${CMAKE_PREFIX_PATH:+$CMAKE_PREFIX_PATH:}$prefix"
       return
@@ -81,5 +82,6 @@ if [ -n "${REDIS_URL-}" ]; then
   echo "Running on \$REDIS_URL"
   exec "$build/examples/quickstart"
 fi
-echo "Running on a redis-server of its own"
+have redis-server && server=redis-server || server=valkey-server
+echo "Running on a private $server"
 exec "$root/examples/run_with_redis.sh" "$build/examples/quickstart"

@@ -18,4 +18,15 @@ printf '#!/bin/sh\ntest -S "${REDIS_URL#unix://}" && echo has a server\n' >"$wor
 chmod +x "$work/tools/cmake" "$work/build/quickstart/examples/quickstart"
 
 said=$(env -i PATH="$work/tools" "$work/examples/quickstart.sh" 2>&1) || fail "$said"
-expect_words "$said" "has a server"
+expect_words "$said" "Running on a private valkey-server has a server"
+
+# Each further copy of hiredis must take precedence. The compiler prefers the headers in /usr/local
+# to those in /usr, so CMake must choose the library in the same order.
+sed -i "s| /usr| $work/usr|g" "$work/examples/quickstart.sh"
+printf '#!/bin/sh\ntest "$CMAKE_PREFIX_PATH" = "$EXPECTED"\n' >"$work/tools/cmake"
+for prefix in homebrew usr usr/local; do
+  mkdir -p "$work/$prefix/include/hiredis"
+  touch "$work/$prefix/include/hiredis/hiredis.h"
+  env -i PATH="$work/tools" HOMEBREW_PREFIX="$work/homebrew" EXPECTED="$work/$prefix" \
+    "$work/examples/quickstart.sh" || fail "does not use the hiredis in $prefix"
+done
