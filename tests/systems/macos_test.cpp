@@ -1,18 +1,25 @@
 // Tests of the code for macOS, which CMakeLists.txt selects on Linux.
 
+#include <atomic>
+#include <csignal>
 #include <cstddef>
 #include <deque>
 #include <string>
 
 #include <fcntl.h>
+#include <pthread.h>
 #include <sys/socket.h>
 
 #include "integration/integration.hpp"
 #include "support/quorum.hpp"
 
+/// The number of times that this thread has called send().
+static thread_local int send_count = 0;
+
 /// Replaces send() in this program with one that behaves as on macOS: it ignores MSG_DONTWAIT, and
 /// a Unix socket buffers only a few kilobytes.
 extern "C" ssize_t send(int socket, const void* bytes, std::size_t size, int flags) {
+  ++send_count;
   const int buffer_size = 8192;
   ::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &buffer_size, sizeof buffer_size);
   return ::sendto(socket, bytes, size, flags & ~MSG_DONTWAIT, nullptr, 0);
@@ -75,11 +82,37 @@ TEST(AsMacos, SendToAFrozenServerTimesOutOnABorrowedContext) {
 
   server.pause();
   auto error = std::async(std::launch::async, [&] {
-    return error_of([&] { lock.guarded_set("data", std::string(1 << 20, 'x')); });
+    const auto code = error_of([&] { lock.guarded_set("data", std::string(1 << 20, 'x')); });
+    EXPECT_EQ(send_count, 1) << "each send() blocks for the whole timeout";
+    return code;
   });
   EXPECT_EQ(error.wait_for(soon), std::future_status::ready);
   server.resume();
   EXPECT_EQ(error.get(), errc::timed_out);
+}
+
+TEST(AsMacos, SignalsDoNotProlongASendToAFrozenServer) {
+  RedisServer server;
+  const auto context = connect_hiredis(server.endpoint());
+  Lock lock{context.get(), "job"};
+  lock.lock();
+  system::set_timeouts(context->fd, {system::to_timeout(500ms), system::to_timeout(500ms)});
+  const auto previous_handler = std::signal(SIGUSR1, [](int) {});
+
+  server.pause();
+  std::atomic<bool> has_returned{false};
+  std::thread writer{[&] {
+    EXPECT_EQ(error_of([&] { lock.guarded_set("data", std::string(1 << 20, 'x')); }),
+              errc::timed_out);
+    has_returned = true;
+  }};
+  EXPECT_TRUE(eventually([&] {
+    ::pthread_kill(writer.native_handle(), SIGUSR1);
+    return has_returned.load();
+  }));
+  server.resume();
+  writer.join();
+  std::signal(SIGUSR1, previous_handler);
 }
 
 }  // namespace
