@@ -2,10 +2,10 @@
 # The stages systems and windows of tests/run.sh do more.
 set(headers ${CMAKE_CURRENT_SOURCE_DIR}/../../include)
 
-# Runs the code for macOS on Linux. That includes the code for FreeBSD: poll() instead of epoll, a
-# pipe instead of an eventfd, and steady_clock. Only two headers test for the system, so edited
-# copies of these come first on the include path. Linux has no SO_NOSIGPIPE; SO_BROADCAST, which has
-# no effect on a stream socket, stands in for it.
+# Runs the code for macOS on Linux. FreeBSD shares most of that code: poll() instead of epoll, a
+# pipe instead of an eventfd, and steady_clock. Only two headers depend on the operating system.
+# Copies that select the macOS branches come first on the include path. Linux has no SO_NOSIGPIPE,
+# so the copies set SO_BROADCAST, which has no effect on a stream socket.
 set(copies ${CMAKE_CURRENT_BINARY_DIR}/as_macos)
 foreach(name IN ITEMS system system_socket)
   set(header redis_lock/detail/base/${name}.hpp)
@@ -29,8 +29,8 @@ redis_lock_test(redis_lock_as_macos_test FRAMEWORK gtest LABEL systems TIMEOUT 1
 )
 target_include_directories(redis_lock_as_macos_test BEFORE PRIVATE ${copies})
 
-# Compiles the whole library for Windows. hiredis gets a folder of its own, because the headers next
-# to it may be those of Linux.
+# Compiles the whole library for Windows. The headers of hiredis are copied, because their parent
+# folder may be /usr/include, whose Linux headers must stay off the include path.
 find_program(REDIS_LOCK_MINGW x86_64-w64-mingw32-g++-posix)
 mark_as_advanced(REDIS_LOCK_MINGW)
 if(REDIS_LOCK_MINGW AND hiredis_VERSION VERSION_GREATER_EQUAL 1.2)

@@ -62,7 +62,8 @@ TEST(AsMacos, QuorumLocksSurviveOneFrozenNode) {
   // With long names, one round of renewals is more than the frozen node's socket can buffer.
   for (int i = 0; i < 100; ++i)
     locks.emplace_back(nodes, std::string(500, 'n') + std::to_string(i), options).lock();
-  for (auto& lock : locks) lock.extend();  // makes a key count that was granted late
+  // lock() returns once two nodes agree. After extend(), the slowest node's key counts too.
+  for (auto& lock : locks) lock.extend();
 
   servers.server().pause();
   std::this_thread::sleep_for(lease + lease / 2);

@@ -142,8 +142,8 @@ class ExitState {
   /// object. This works only on the main thread and on a LibraryThread. exit() first destroys the
   /// thread_local variables of its thread, and then runs the function that was registered last. On
   /// other threads, the destructor of such a variable cannot distinguish exit() from the end of the
-  /// thread. With musl, the hook can run too late on any thread, because exit() there does not
-  /// destroy the thread_local variables first.
+  /// thread. With musl, exit() does not destroy the thread_local variables first, so static objects
+  /// may be destroyed before on_exit_started() runs, whichever thread exits.
   static void detect_exit_on_this_thread() noexcept {
     struct ThreadEndHook : Pinned {
       ~ThreadEndHook() {

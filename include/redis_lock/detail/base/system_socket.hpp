@@ -114,11 +114,13 @@ using Socket = int;
 inline constexpr Socket no_socket = -1;
 #ifdef MSG_NOSIGNAL
 inline constexpr int no_signal = MSG_NOSIGNAL;
-#else  // before macOS 14: see disable_sigpipe()
+#else  // macOS lacks the flag before version 14, and relies on disable_sigpipe()
 inline constexpr int no_signal = 0;
 #endif
 inline constexpr int no_wait = MSG_DONTWAIT;
-#ifdef __APPLE__  // send() ignores MSG_DONTWAIT there, so one frozen server would stall the I/O loop
+#ifdef __APPLE__
+// On macOS, send() ignores MSG_DONTWAIT. With blocking sockets, one frozen server would stall the
+// I/O loop.
 inline constexpr bool uses_blocking_sockets = false;
 #else
 inline constexpr bool uses_blocking_sockets = true;
@@ -356,9 +358,9 @@ inline void disable_nagle(Socket socket) noexcept {
   ::setsockopt(socket, IPPROTO_TCP, TCP_NODELAY, reinterpret_cast<const char*>(&on), sizeof on);
 }
 
-/// Makes TCP keepalive probe a connection that has been idle for `seconds`, and close it if the
-/// peer stays silent for as long again. hiredis sets these times with glibc, but leaves the
-/// system's default of two hours with musl and on FreeBSD.
+/// Sets the times of TCP keepalive with musl and on FreeBSD, where hiredis leaves the default of
+/// two hours. Probes start after `seconds` of silence, and the connection is closed after twice
+/// that time. Does nothing with glibc, on macOS and on Windows, where hiredis sets the idle time.
 inline void set_keep_alive_times([[maybe_unused]] Socket socket,
                                  [[maybe_unused]] int seconds) noexcept {
 #if defined(TCP_KEEPIDLE) && !defined(__GLIBC__) && !defined(_WIN32)
