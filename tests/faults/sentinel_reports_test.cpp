@@ -30,11 +30,11 @@ class SentinelReports : public ::testing::Test {
     });
   }
 
-  /// Makes a sentinel monitor the second server.
-  void repoint(Index sentinel) {
+  /// Makes a sentinel monitor `master`.
+  void repoint(Index sentinel, const Member& master) {
     auto& redis = sentinels.at(sentinel).redis();
     redis.command("SENTINEL", "REMOVE", sentinel_master_name);
-    redis.command("SENTINEL", "MONITOR", sentinel_master_name, second.host(), second.port(), 2);
+    redis.command("SENTINEL", "MONITOR", sentinel_master_name, master.host(), master.port(), 2);
   }
 
   Member first{""}, second{""};
@@ -51,13 +51,13 @@ TEST_F(SentinelReports, OfOneRepointedSentinelDoNotOutvoteTheOthers) {
   const auto before = connections();
   const auto held_on = first.redis().clients_with(" name=app");
   ASSERT_THAT(held_on, Not(IsEmpty()));
-  repoint(2);
+  repoint(2, second);
   EXPECT_TRUE(eventually([&] { return connections() > before; })) << "the others are asked";
   EXPECT_FALSE(eventually([&] { return !lock.owns_lock(); }, 300ms));
   EXPECT_EQ(first.redis().clients_with(" name=app"), held_on) << "it has never left the master";
   EXPECT_EQ(lock.owner(), lock.id());
 
-  repoint(1);
+  repoint(1, second);
   EXPECT_TRUE(eventually([&] { return !lock.owns_lock(); })) << "a majority does count";
 }
 
@@ -75,12 +75,28 @@ TEST_F(SentinelReports, OfANewMasterRepeatTheLatestReleases) {
   for (const auto* const name : {"job", "other"}) EXPECT_TRUE((Lock{client, name}.try_lock()));
   ASSERT_TRUE(are_listened_to());
 
-  repoint(0);
+  repoint(0, second);
   EXPECT_TRUE(eventually([&] { return second.redis().calls_of("get") >= 5; }));
   EXPECT_TRUE(eventually([&] { return !second.redis().exists("lock:job"); }));
   EXPECT_TRUE(eventually([&] { return !second.redis().exists("lock:late"); }));
   EXPECT_EQ(second.redis().string("GET", "lock:other"), "somebody");
   EXPECT_EQ(second.redis().string("GET", "lock:kept"), kept.id());
+}
+
+TEST_F(SentinelReports, OfASecondNewMasterRepeatTheSameReleases) {
+  const Client client{start_sentinels(1)};
+  Member third{""};
+  Lock lock{client, "job", renewed_for(10min)};
+  lock.lock();
+  for (auto* const replica : {&second, &third})
+    replica->redis().command("SET", "lock:job", lock.id(), "PX", 600'000);
+  lock.unlock();
+  ASSERT_TRUE(are_listened_to());
+
+  for (auto* const promoted : {&second, &third}) {
+    repoint(0, *promoted);
+    EXPECT_TRUE(eventually([&] { return !promoted->redis().exists("lock:job"); }));
+  }
 }
 
 }  // namespace

@@ -47,13 +47,14 @@ class RecentReleases : Pinned {
   } catch (const std::exception&) {  // out of memory: at worst, the lock stays until it expires
   }
 
-  /// Queues all recorded releases again, because another server has become the master.
+  /// Queues all recorded releases again, because another server has become the master. They stay
+  /// recorded, because the next master may lack them too.
   void repeat_all() {
     std::deque<Entry> all;
     {
       const std::lock_guard guard{mutex_};
       ++failover_count_;
-      all.swap(entries_);
+      all = entries_;
     }
     const auto now = Time::clock::now();
     for (const auto& entry : all) {
