@@ -16,10 +16,12 @@ namespace redis_lock_test {
 using Words = std::vector<std::string>;
 using ::testing::StartsWith;
 
-/// What a file holds.
+/// Returns the content of a file, or an empty string if it cannot be read. A file in /proc becomes
+/// unreadable if its process ends after the file was opened.
 [[nodiscard]] inline std::string content_of(const std::string& path) {
-  std::ifstream file{path};
-  return {std::istreambuf_iterator<char>{file}, {}};
+  std::ostringstream content;
+  content << std::ifstream{path}.rdbuf();
+  return content.str();
 }
 
 /// Replaces this process.
