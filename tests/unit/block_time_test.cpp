@@ -139,6 +139,12 @@ TEST_F(OvertakenWaiter, DoesNotMistakeAClaimForTheHoldersLease) {
   EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("0.050", "9.950"));
 }
 
+TEST_F(OvertakenWaiter, DoesNotPollBesideLeasesThatAreAsShortAsAClaim) {
+  redis.in(32s, [&] { redis.hold("third", 5300ms); });  // has 4.3 s left after the long BLPOP
+  EXPECT_TRUE(wait_for(1min));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "30.005", "4.300"));
+}
+
 TEST_F(OvertakenWaiter, IsRememberedUntilAWaitIsShort) {
   redis.in(10s, [&] { redis.free(); });
   EXPECT_TRUE(wait_for(1min));
