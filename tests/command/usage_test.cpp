@@ -57,8 +57,9 @@ TEST_F(CommandUsage, IsExplainedAfterATypo) {
 TEST_F(CommandUsage, RefusesAProgramInPlaceOfAMissingName) {
   std::filesystem::create_symlink("/usr/bin/env", file("wrapper"));
   for (const std::string subcommand : {"run", "once"}) {
-    for (const auto* rest : {" -- env touch ran", " -n -- /usr/bin/env touch ran",
-                             " -- ./wrapper touch ran", " -- env touch -- ran"}) {
+    for (const auto* rest :
+         {" -- env touch ran", " -n -- /usr/bin/env touch ran", " -- ./wrapper touch ran",
+          " -- env touch -- ran", " -- -- env touch ran"}) {
       EXPECT_EQ(status_of(split(subcommand + rest)), 64) << rest;
       EXPECT_THAT(err(),
                   AllOf(HasSubstr("name is missing"), HasSubstr(subcommand + " NAME -- COMMAND")));

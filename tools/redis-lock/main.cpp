@@ -335,13 +335,14 @@ bool is_program(const std::string& word) {
       [&](std::string_view folder) { return is_executable(std::filesystem::path{folder} / word); });
 }
 
-/// Throws CLI::ParseError if `name`, the first word after "--", is a program. With an empty
-/// variable, `once $JOB -- sh job.sh` would otherwise share the lock and the marker "sh" with other
-/// jobs.
-void refuse_program_as_name(const std::string& name, const std::string& subcommand) {
-  if (!is_program(name)) return;
-  throw CLI::ParseError("the lock's name is missing before \"--\", and \"" + name +
-                            "\" is a program: write redis-lock " + subcommand + " NAME -- COMMAND",
+/// Throws CLI::ParseError if `name`, the first word after "--", is a program or another "--". With
+/// an empty variable, `once $JOB -- sh job.sh` would otherwise share the lock and the marker "sh"
+/// with other jobs, and `once -- $JOB -- sh job.sh` those of the name "--".
+void refuse_missing_name(const std::string& name, const std::string& subcommand) {
+  if (name != "--" && !is_program(name)) return;
+  const auto reason = name == "--" ? "" : ", and \"" + name + "\" is a program";
+  throw CLI::ParseError("the lock's name is missing before \"--\"" + reason +
+                            ": write redis-lock " + subcommand + " NAME -- COMMAND",
                         CLI::ExitCodes::RequiredError);
 }
 
@@ -377,7 +378,7 @@ void read_name_and_command(const CLI::App& subcommand, std::vector<std::string> 
     if (!rest.empty() && rest.front() == "--") {
       rest.erase(rest.begin());
     } else {
-      refuse_program_as_name(run.name, subcommand.get_name());
+      refuse_missing_name(run.name, subcommand.get_name());
     }
   }
   if (!extra.empty() || rest.empty()) {
