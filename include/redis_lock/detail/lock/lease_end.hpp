@@ -46,7 +46,7 @@ class LeaseEnd : Pinned {
   /// Returns how long the holder could rely on a renewal, counted from before its send.
   [[nodiscard]] milliseconds certain_renewal() const noexcept { return certain_renewal_; }
   /// Returns the time from `now` to certain_until(), plus the allowance for clock drift. A renewal
-  /// that asks for this lease does not bring certain_until() forward.
+  /// that asks for this lease does not make certain_until() earlier.
   [[nodiscard]] milliseconds remaining_lease(Time now) const noexcept {
     return (time_until(certain_until(), now) + milliseconds{2}) * 100 / 99;
   }

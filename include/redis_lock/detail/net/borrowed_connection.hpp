@@ -124,9 +124,9 @@ class BorrowedConnection final : public Connection {
   /// Reads the remaining replies after `first` has arrived instead of the `marker`, and returns the
   /// failure to report. `count` is the number of commands that followed the ECHO.
   ///
-  /// An error that names ECHO, such as NOPERM, is the reply to ours, so the owner can continue. An
-  /// error such as NOAUTH or BUSY can also be a late reply to the owner. Unless the marker follows,
-  /// we cannot tell whose reply it is, so one of ours may still be on its way.
+  /// An error that names ECHO, such as NOPERM, is the reply to the library's ECHO, so the context
+  /// stays usable. An error such as NOAUTH or BUSY can also be a late reply to the owner. A reply
+  /// to the library may then still be on its way, so the context becomes unusable.
   [[nodiscard]] Failure drain_after(const Reply& first, const std::string& marker,
                                     std::size_t count, Time deadline) {
     const bool names_echo = first.is_error() && mentions_echo(first.text);

@@ -160,7 +160,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
       close_siblings(failed, failed.oldest_pending_request_at(),
                      !is_early || !reservations_.are_needed());
 
-    // The server never accepted this connection, so no wait has depended on it.
+    // If the server has never accepted this connection, no wait has depended on it.
     const bool is_turned_away = is_connection_limit(failure);
     if (is_turned_away) reservations_.forget(failed);
     const bool is_blameless = is_timeout ? is_early : failed.usable() && !is_from_replica(failure);
@@ -437,8 +437,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
         [&](const Connection& one) { return one.is_reserved() && one.server() == server; }));
   }
   /// Returns `idle` if its reserved connection is sound. Otherwise closes the connection, and
-  /// returns none. It may never have been used, so this reads whatever has arrived: a server at its
-  /// maxclients limit sends an unsolicited error, and TLS sends session tickets.
+  /// returns an empty Idle. Even an unused connection can have input, which this function reads: a
+  /// server at its maxclients limit sends an unsolicited error, and TLS sends session tickets.
   [[nodiscard]] Idle check_reserved(Idle idle) {
     if (!idle.connection) return idle;
     auto& reserved = *idle.connection;
@@ -502,8 +502,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
 
   const Topology& topology_;
   const milliseconds command_timeout_ = topology_.endpoint().command_timeout;
-  /// Whether `max_idle` can close the last idle connection to a server. The servers of a cluster
-  /// share that limit.
+  /// Whether `max_idle` can close the last idle connection to a server. On a cluster, any
+  /// `max_idle` can, because it counts the connections to all servers together.
   const bool max_idle_may_close_last_ = topology_.is_cluster()
                                             ? topology_.endpoint().max_idle != Endpoint{}.max_idle
                                             : topology_.endpoint().max_idle == 0;

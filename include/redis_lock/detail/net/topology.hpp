@@ -238,7 +238,8 @@ class Topology : Pinned {
     const auto shown_name = without_misplaced_password(name);
     auto master = replies.front();
     if (master.is_error() && shown_name != name) {
-      // A server that is not a sentinel quotes the name, so mask the name like a password.
+      // The name contains a misplaced password, and a server that is not a sentinel quotes the name
+      // in its error.
       Endpoint secrets;
       secrets.password = name;
       master.text = without_secrets(master.text, secrets);

@@ -25,7 +25,8 @@ struct Contention {
   /// release may be about to wake a waiter.
   bool has_unconfirmed_release = false;
   /// True if the lock has passed to another client while a waiter on a borrowed context was
-  /// blocked. Becomes false again when an acquisition takes less time than one short BLPOP.
+  /// blocked. Becomes false again when an acquisition succeeds within the BLPOP timeout of a waiter
+  /// that was not overtaken.
   bool was_overtaken = false;
 
   /// Returns whether the lock is hot: the last short_waits_to_become_hot waits were all short. The

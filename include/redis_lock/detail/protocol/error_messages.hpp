@@ -1,6 +1,6 @@
 #pragma once
 
-// Builds error messages. They name the lock and the server, and never contain a secret.
+// Builds error messages. They name the lock and the server, and mask passwords.
 
 #include <algorithm>
 #include <cctype>
