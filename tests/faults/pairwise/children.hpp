@@ -45,7 +45,10 @@ class Children {
         if (since(begin) > 12s) ::kill(child, SIGKILL);
         std::this_thread::sleep_for(1ms);
       }
-      if (status != 0) fault("child", "has the status " + std::to_string(status) + ", at " + step);
+      if (status == 0) continue;
+      const bool has_crashed = WIFSIGNALED(status) && WTERMSIG(status) != SIGKILL;
+      fault(has_crashed ? "crash" : "child",
+            "a child has the status " + std::to_string(status) + ", at " + step);
     }
   }
 

@@ -544,7 +544,8 @@ class UserProgram {
       home_->clients.clear();
       return 0;
     }};
-    if (child.exit_code(12s) != 0) fault("child", "crashes or hangs when it cleans up");
+    const auto end = child.wait(12s).value_or(Exit{});
+    if (end.code != 0) fault(end.signal != 0 ? "crash" : "child", "a child fails to clean up");
   }
 
   void unlock_handed() {

@@ -40,9 +40,11 @@ class Search:
         with self.places:
             done = subprocess.run(command(trial, seed, build), capture_output=True, text=True, errors='replace',
                                   env=environment, check=False)
-        if 'this machine was' not in done.stdout:
+        if 'this machine was' not in done.stdout and done.returncode >= 0:
             return {'no result': f'no result, but status {done.returncode}: {done.stderr[-500:]}'}
         found = {line.split(':')[0]: line for line in re.findall(r'^FAULT (.*)$', done.stdout, re.M)}
+        if done.returncode < 0:
+            found['crash'] = f'crash: the supervisor got signal {-done.returncode}: {done.stderr[-500:]}'
         if build != self.options.program:  # sanitizers are slow, so ignore faults of timing
             found = {kind: text for kind, text in found.items() if kind in CERTAIN}
         for kind in set(found) & set(CERTAIN):
