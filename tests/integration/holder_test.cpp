@@ -186,7 +186,7 @@ TEST_P(Holder, CountsAndReportsEachStep) {
   EXPECT_EQ(stats.longest_hold, stats.total_hold);
 }
 
-TEST_P(Holder, WithMinHoldKeepsRivalsOutForTheRest) {
+TEST_P(Holder, ExcludesOthersUntilItsMinHoldEnds) {
   auto user = make_user(with(&Options::min_hold, 300ms, leased_for(60s))), rival = make_rival();
   const Stopwatch watch;
   user.acquire();

@@ -6,7 +6,7 @@ namespace {
 /// An acquisition whose connection was lost: has its SET run, or not? It goes on under another id.
 using Doubt = OneWaiter;
 
-TEST_F(Doubt, ComesWithALostConnectionOnly) {
+TEST_F(Doubt, ArisesOnlyIfTheConnectionIsLost) {
   redis.hold("somebody", 30s);
   auto one = acquisition(30s, start + 100ms);
   EXPECT_FALSE(one.id_may_hold_lock());
