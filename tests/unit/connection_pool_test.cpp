@@ -223,6 +223,20 @@ TEST_F(PoolRules, ARefusalOfAllWritesCountsOnlyIfANewConnectionDoesBetter) {
   EXPECT_TRUE(waiting->is_interrupted());
 }
 
+TEST_F(PoolRules, AWaitThatReplacesTheReservedConnectionIsNoLongerAWait) {
+  reserve_and_wait();
+  const auto hold = pool.count_held_lock();
+  pool.replace_reserved(*waiting);
+  EXPECT_TRUE(waiting->is_reserved());
+  EXPECT_FALSE(waiting->is_interrupted());
+  fail(std::move(waiting), refusal("READONLY"));
+
+  pool.give_back(open_working());
+  auto reserved = pool.take(0, Choice::unreserved);
+  ASSERT_TRUE(reserved && pool.reserve_if_needed(*reserved));
+  refuse(std::move(reserved), "READONLY");  // restarts all waits that are still registered
+}
+
 TEST_F(PoolRules, AReplicaLosesTheReservedConnectionAndItsWaits) {
   reserve_and_wait();
   refuse(pool.take(0, Choice::reserved), "READONLY");

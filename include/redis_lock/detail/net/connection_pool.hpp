@@ -181,6 +181,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// Closes the idle connections to the address of `better`, including the reserved one, and
   /// reserves `better` instead. The caller keeps `better`.
   void replace_reserved(Connection& better) noexcept try {
+    reservations_.forget(better);  // its attempt may have been a long wait, which has ended
     close_siblings(better, never, true);
     reserve_if_needed(better);
   } catch (const std::exception&) {  // out of memory: the next refusal leads here again
