@@ -272,6 +272,11 @@ bool is_clean(const std::string& folder, const Arguments& arguments) {
   print(report, history.cut_lines);
   if (report.figure("acquisitions") == 0) throw std::runtime_error("nobody acquired anything");
   if (report.figure("ids seen") == 0) throw std::runtime_error("no id was seen in Redis");
+  const bool has_time_for_long_holds = report.complete_until - report.begin >= 1min;
+  for (const std::string figure : {"holds that were renewed", "extensions confirmed"}) {
+    if (mistake() == Mistake::none && has_time_for_long_holds && report.figure(figure) == 0)
+      throw std::runtime_error("the run has no " + figure);
+  }
   std::cout << report.findings.size() << " violations\n";
   return is_as_expected(report);
 }

@@ -18,7 +18,7 @@ class Leases : OneLock {
     }
     for (const auto* const call : lock.operations) {
       if (call->what == "call_once" && call->outcome == "lease_lost")
-        require_fault(*call, call->span.begin);
+        require_fault(*call, call->span, lock.lease);
     }
   }
 
@@ -28,26 +28,54 @@ class Leases : OneLock {
       ++report.figures["holds that were renewed"];
     // check_exclusion() judges a loss before the end of the lease.
     if (!hold.loss || hold.loss->span.end < hold.claimed_until - bounds.loss_told_early) return;
-    auto shortest = hold.lease;
-    for (const auto* const change : hold.lease_changes) {
-      if (change->span.begin <= hold.loss->span.begin)
-        shortest = std::min(shortest, change->duration);
+    if (may_lack_a_majority(hold)) {
+      ++report.figures["losses of renewed locks excused"];
+    } else {
+      require_fault(*hold.loss, {hold.vouched_from, hold.loss->span.end}, last_lease_of(hold));
     }
-    // A renewal is due when two thirds of the lease are left. On a busy machine, both the renewal
-    // and its reply may be late, and a very short lease then expires without a fault.
-    if (shortest * 2 / 3 > 2 * bounds.latency) require_fault(*hold.loss, hold.vouched_from);
   }
 
-  /// Reports the loss that `call` has found, unless a fault can have stopped the renewals after
-  /// Redis had `confirmed` the lease.
-  void require_fault(const Operation& call, Time confirmed) const {
-    if (times.renewal_failures_of(call.process)
-            .meets({confirmed - bounds.settle(), call.span.end})) {
+  /// Returns the shortest lease that `hold` may have had when it was lost. The lease of an extend()
+  /// applies until the next renewal, or to the rest of the hold if the call may lack a reply.
+  [[nodiscard]] milliseconds last_lease_of(const Hold& hold) const {
+    auto shortest = hold.lease;
+    for (const auto* const change : hold.lease_changes) {
+      if (change->span.begin > hold.loss->span.begin) break;
+      const bool is_replaced = hold.claimed_until > change->span.end + change->duration;
+      if (!is_replaced || may_lack_a_reply(hold, *change))
+        shortest = std::min(shortest, change->duration);
+    }
+    return shortest;
+  }
+
+  /// Returns whether a QuorumLock has met so many faults that most of its nodes may lack the key. A
+  /// node that has missed a release keeps the old key for a lease, and so cannot take the new one.
+  [[nodiscard]] bool may_lack_a_majority(const Hold& hold) const {
+    if (!bounds.is_quorum) return false;
+    const Span at_risk{hold.acquisition->span.end - hold.longest_lease - bounds.settle(),
+                       hold.loss->span.end};
+    const auto count = std::count_if(
+        timeline.faults.begin(), timeline.faults.end(),
+        [&](const Fault& fault) { return bounds.hits_a_node(fault) && fault.span.meets(at_risk); });
+    return static_cast<std::uint64_t>(count) > bounds.servers / 2;
+  }
+
+  /// Reports the loss that `call` has found, unless faults can have stopped the renewals of a
+  /// `lease` for long enough. `unconfirmed` begins when Redis last confirmed the lease.
+  void require_fault(const Operation& call, const Span& unconfirmed, milliseconds lease) const {
+    // A renewal is due when two thirds of the lease are left. On a busy machine, both the renewal
+    // and its reply may be late, and a very short lease then expires without a fault.
+    const auto tolerated = lease * 2 / 3 - 2 * bounds.latency;
+    const auto stopped = times.renewal_failures_of(call.process, bounds.reconnect());
+    if (stopped.shared_with(unconfirmed) >= tolerated || times.frees.meets(unconfirmed)) {
       ++report.figures["losses of renewed locks excused"];
       return;
     }
-    report.findings.push_back({Violation::not_renewed, call.span.end,
-                               describe(timeline, call) + " found the lock lost without a fault"});
+    report.findings.push_back(
+        {Violation::not_renewed, call.span.end,
+         describe(timeline, call) +
+             " found the lock lost, although faults stopped renewals for only " +
+             in_seconds(stopped.shared_with(unconfirmed))});
   }
 
   /// Compares each confirmed extend() with what expires_at() returns until the next extend().
@@ -55,8 +83,8 @@ class Leases : OneLock {
   void check_extensions(const Hold& hold) const {
     // Redis may still run an extend() that got no reply, so its lease caps all later extensions.
     auto cap = milliseconds::max();
-    // A QuorumLock may also lack the reply to the command that has shortened its claim: see
-    // "Waiting" in docs/quorum.md.
+    // A waiter for a QuorumLock cuts its claim down to a shorter lease with an extension, which may
+    // get no reply either: see "Waiting" in docs/quorum.md.
     if (bounds.is_quorum && hold.acquisition->waits() && hold.lease < bounds.claim)
       cap = hold.lease;
     const auto& calls = hold.extensions;
@@ -67,15 +95,19 @@ class Leases : OneLock {
       // Another thread's sample may begin just before the next call, and already show its effect.
       const auto next = i + 1 < calls.size() ? calls[i + 1]->span.begin - bounds.idle : Time::max();
       if (call.succeeded()) check_promises(hold, call, lease, next);
-      if (may_lack_a_reply(call)) cap = lease;
+      if (may_lack_a_reply(hold, call)) cap = lease;
     }
   }
 
-  /// Returns whether a command of `call` may have got no reply. Even a successful call may have been
-  /// retried, and a QuorumLock does not wait for all nodes.
-  [[nodiscard]] bool may_lack_a_reply(const Operation& call) const {
-    return !call.succeeded() || bounds.is_quorum || call.span.length() >= bounds.command_timeout ||
-           times.outages_of(call.process).meets(call.span);
+  /// Returns whether a command of the extend() `call` may have got no reply. Even a successful call
+  /// may have timed out and been retried. An error reply leaves no such doubt.
+  [[nodiscard]] bool may_lack_a_reply(const Hold& hold, const Operation& call) const {
+    // A QuorumLock gives each node a tenth of the lease. A node that is slower than that does not
+    // delay the call, so the history cannot show its timeout.
+    if (bounds.is_quorum && hold.lease / 10 <= bounds.latency) return true;
+    return (!call.succeeded() && call.outcome != "refused") ||
+           call.span.length() >= bounds.command_timeout ||
+           times.lost_replies_of(call.process).meets(call.span);
   }
 
   /// Reports `extension` if a promise before the time `next` ends earlier than `lease` requires.

@@ -69,10 +69,12 @@ class Waits : OneLock {
       // Bounds::idle is left to check_wakeups().
       const bool must_take_free_lock =
           !call.waits() || (call.duration > bounds.latency && call.span.length() <= bounds.idle);
+      // A node that has missed a release keeps the old key. While other nodes fail, that key can
+      // deny a majority: see docs/quorum.md.
+      const bool may_meet_leftover = bounds.is_quorum && times.disturbances.meets(call.span);
       if (call.has_time_limit() && call.span.length() < call.duration) {
         complain(" gave up before its deadline");
-      } else if (must_take_free_lock && !contended.meets(call.span) &&
-                 !times.disturbances.meets(call.span)) {
+      } else if (must_take_free_lock && !contended.meets(call.span) && !may_meet_leftover) {
         complain(" did not get a free lock");
       }
     }
@@ -88,7 +90,8 @@ class Waits : OneLock {
       const auto end = spans.empty() ? call.end : std::max(call.end, spans.back().end);
       callers.push_back({call.begin, end + bounds.idle});
     }
-    // Unless it is a reader's, the call in question is itself among the callers.
+    // A writer or a caller for a permit is itself among `callers`, so it needs one more than the
+    // number of permits. Readers were left out, so one writer is enough for a reader.
     return Spans{covered(callers, permits == any_number ? 1 : permits + 1)};
   }
 
@@ -199,9 +202,7 @@ class Waits : OneLock {
   /// minority.
   [[nodiscard]] Spans blockages_of(const Operation& wait) const {
     const auto blocks = [&](const Fault& fault) {
-      const bool hits_a_node =
-          bounds.is_quorum && fault.process == 0 && !fault.kind->has(FaultKind::observed);
-      return !hits_a_node && fault.hinders(wait.process, name);
+      return !bounds.hits_a_node(fault) && fault.hinders(wait.process, name);
     };
     return timeline.spans_where(blocks, bounds.settle());
   }

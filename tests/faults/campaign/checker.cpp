@@ -53,7 +53,8 @@ bool is_explained(const Operation& operation, const OneLock& one, const Spans& f
   if (error == "refused" || error == "maxclients") {
     auto span = operation.span;
     // An unlock() repeats the error of an earlier unlock(), until the Client has reconnected.
-    if (error == "maxclients") span.begin -= one.bounds.settle();
+    if (error == "maxclients" && operation.unlocks() && !one.bounds.is_quorum)
+      span.begin -= one.bounds.settle();
     // If the lease expires during the extend() of a QuorumLock, the error can repeat an earlier
     // refusal of a node: see the comment on QuorumLock.
     if (one.bounds.is_quorum && operation.what == "extend" &&
@@ -156,9 +157,21 @@ const Spans& FaultTimes::outages_of(int process) const {
   return entry->second;
 }
 
-Spans FaultTimes::renewal_failures_of(int process) const {
-  // A QuorumLock has no reserved connections, and needs new keys on the nodes that join late.
-  if (bounds_.is_quorum) return failures_of(process);
+const Spans& FaultTimes::lost_replies_of(int process) const {
+  const auto silences = [&](const Fault& fault) {
+    return fault.hinders(process, family_) && !fault.kind->has(FaultKind::refuses);
+  };
+  const auto [entry, is_new] = lost_replies_.try_emplace(process);
+  if (is_new) entry->second = timeline_.spans_where(silences, bounds_.settle());
+  return entry->second;
+}
+
+Spans FaultTimes::renewal_failures_of(int process, milliseconds recovery) const {
+  // A QuorumLock has no reserved connections, so a limit of descriptors can stop its renewals too.
+  const auto hits_all_nodes = [&](const Fault& fault) {
+    return fault.hinders(process, family_) && !bounds_.hits_a_node(fault);
+  };
+  if (bounds_.is_quorum) return timeline_.spans_where(hits_all_nodes, recovery);
   const auto interrupts = [&](const Fault& fault) {
     return fault.hinders(process, family_) && !fault.kind->has(FaultKind::spares_renewals) &&
            !fault.kind->has(FaultKind::limits_connections);
@@ -166,10 +179,11 @@ Spans FaultTimes::renewal_failures_of(int process) const {
   // A limit of connections stops renewals only if another fault has cost the holder its reserved
   // connection: see "When connections run out" in docs/deploying.md.
   const auto reconnects = timeline_.spans_where(interrupts, bounds_.settle());
-  return timeline_.spans_where([&](const Fault& fault) {
+  const auto stops_renewals = [&](const Fault& fault) {
     if (!fault.kind->has(FaultKind::limits_connections)) return interrupts(fault);
     return fault.hinders(process, family_) && reconnects.meets(fault.span);
-  });
+  };
+  return timeline_.spans_where(stops_renewals, recovery);
 }
 
 Time OneLock::expired_by(int process, Time sent, milliseconds lease) const {

@@ -72,10 +72,14 @@ struct Bounds {
   std::uint64_t servers = 1;  ///< How many servers and sentinels a worker may connect to.
   bool is_quorum = false;     ///< Whether each server is a node of a quorum, with its own Client.
 
+  /// Returns how long a Client may need to give up a connection, and to open a new one.
+  [[nodiscard]] milliseconds reconnect() const { return 2 * command_timeout + discovery; }
   /// Returns how long the effects of a fault may outlast its repair. A lost signal costs a waiter
   /// one probe interval, and a reconnect.
-  [[nodiscard]] milliseconds settle() const {
-    return probe_interval + 2 * command_timeout + discovery;
+  [[nodiscard]] milliseconds settle() const { return probe_interval + reconnect(); }
+  /// Returns whether `fault` hits only one node of a quorum.
+  [[nodiscard]] bool hits_a_node(const Fault& fault) const {
+    return is_quorum && fault.process == 0 && !fault.kind->has(FaultKind::observed);
   }
 };
 
@@ -110,8 +114,11 @@ class FaultTimes {
   [[nodiscard]] const Spans& failures_of(int process) const;
   /// Returns the times of failures_of(), each prolonged by Bounds::settle().
   [[nodiscard]] const Spans& outages_of(int process) const;
-  /// Returns the times of the faults that can make the renewals of the worker `process` fail.
-  [[nodiscard]] Spans renewal_failures_of(int process) const;
+  /// Returns the times of outages_of(), without the faults in which the server replies with errors.
+  [[nodiscard]] const Spans& lost_replies_of(int process) const;
+  /// Returns the times of the faults that can make the renewals of the worker `process` fail, each
+  /// prolonged by `recovery`. One node of a quorum cannot do that.
+  [[nodiscard]] Spans renewal_failures_of(int process, milliseconds recovery = {}) const;
 
   Spans faults;             ///< All faults.
   Spans disturbances;       ///< All faults, each prolonged by Bounds::settle().
@@ -125,8 +132,9 @@ class FaultTimes {
   const Timeline& timeline_;
   const Bounds& bounds_;
   const std::string family_;
-  mutable std::map<int, Spans> failures_;  // the cached results of failures_of()
-  mutable std::map<int, Spans> outages_;   // the cached results of outages_of()
+  mutable std::map<int, Spans> failures_;      // the cached results of failures_of()
+  mutable std::map<int, Spans> outages_;       // the cached results of outages_of()
+  mutable std::map<int, Spans> lost_replies_;  // the cached results of lost_replies_of()
 };
 
 /// The base of the rules that judge each lock separately.

@@ -114,7 +114,7 @@ INSTANTIATE_TEST_SUITE_P(
          "1 runs 0-100; 1 ends 150; 2 runs 400-500 => second run"},
         {"SecondRunIsExcusedByAPauseBeyondTheLease",
          "1 runs 0-10500 outcome=lease_lost; 2 runs 10100-10200; "
-         "holder-stop 50-3000 => second run; holder-stop 50-10400 => nothing"},
+         "holder-stop 50-3000 => second run, not renewed; holder-stop 50-10400 => nothing"},
         {"SecondRunIsNotExcusedByAPauseOfAnotherWorker",
          "1 runs 0-6000 outcome=timed_out; 2 runs 6200-6300; holder-stop 0-11000 process=2|3 => "
          "second run"},
@@ -217,6 +217,10 @@ INSTANTIATE_TEST_SUITE_P(
         {"ErrorAboutMaxclientsNeedsSuchAFault",
          "1 unlocks 0-10 outcome=maxclients; server-stop 5-20 => unexpected error; "
          "maxclients 5-20 => nothing"},
+        {"ErrorAboutMaxclientsIsRepeatedOnlyByTheUnlockOfOneServer",
+         "maxclients 0-10; 1 unlocks 100-110 outcome=maxclients => nothing; "
+         "2 calls 100-110 what=try_lock outcome=maxclients => unexpected error; "
+         "quorum => unexpected error, unexpected error"},
         {"ErrorOfAQuorumMayRepeatARefusalIfTheNewLeaseExpires",
          "disk-full 0-10; 1 acquires 4900-4910; 1 extends 5000-5025 lease=20 outcome=refused => "
          "unexpected error; "
@@ -276,12 +280,26 @@ INSTANTIATE_TEST_SUITE_P(
         {"LossAtMaxclientsIsExcusedIfAConnectionWasClosed",
          "maxclients 0-9000; 1 acquires 5000-5010; "
          "1 unlocks 7000-7010 outcome=lease_lost => not renewed; client-kill 10-20 => nothing"},
-        {"LossAtMaxclientsIsExcusedOnAQuorum",
-         "quorum; maxclients 100-2000; 1 acquires 0-10; "
+        {"LossIsNotExcusedByABriefFault",
+         "1 acquires 0-10 lease=9000; 1 unlocks 9500-9510 outcome=lease_lost; "
+         "server-stop 3000-7500 => not renewed; server-stop 7500-7600 => nothing"},
+        {"LossOfAJobsLockIsNotExcusedByABriefFault",
+         "1 runs 0-10500 job=9000 outcome=lease_lost; client-kill 3000-3001 => not renewed"},
+        {"LossIsExcusedByABriefFaultThatFreesTheLock",
+         "1 acquires 0-10 lease=9000; 1 unlocks 9500-9510 outcome=lease_lost; "
+         "reset|flush-all|promotion 8000-8001 => nothing"},
+        {"LossOnAQuorumIsNotExcusedByAMinorityOfItsNodes",
+         "quorum; 1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost; node-stop 100-2000; "
+         "maxclients 100-2000 => not renewed; node-kill 2100-3000 => nothing"},
+        {"LossOnAQuorumIsExcusedByALimitOfDescriptors",
+         "quorum; descriptor-limit 100-2000 process=1; 1 acquires 0-10; "
          "1 unlocks 5000-5010 outcome=lease_lost => nothing"},
         {"LossIsExcusedIfTheLeaseWasTooShortToRenew",
          "1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost; "
          "1 extends 20-30 lease=950 => not renewed; 1 extends 40-50 lease=20 => nothing"},
+        {"LossIsNotExcusedByAShortLeaseThatWasRenewed",
+         "1 acquires 0-10; 1 extends 40-50 lease=20; 1 claims 60-1050; "
+         "1 unlocks 5000-5010 outcome=lease_lost => not renewed"},
         {"ExtensionMustGiveTheRequestedTime",
          "1 acquires 0-10; 1 extends 100-110 lease=10000 until=9898 => nothing; "
          "1 extends 200-210 lease=10000 until=9997 => short extension"},
@@ -298,6 +316,14 @@ INSTANTIATE_TEST_SUITE_P(
          "1 acquires 0-10; 1 extends 100-110 lease=2000; "
          "1 extends 200-210 lease=10000 until=2100 => short extension; "
          "link-drop 105-106 => nothing"},
+        {"ExtensionIsNotCappedByARefusedExtension",
+         "1 acquires 0-10; disk-full 90-120; 1 extends 100-110 lease=2000 outcome=refused; "
+         "1 extends 200-210 lease=10000 until=2100 => short extension"},
+        {"ExtensionOfAQuorumIsCappedByAnEarlierOneOnlyIfItsNodesHaveLittleTime",
+         "quorum; 1 acquires 0-10 lease=3000; 1 extends 100-110 lease=2000; "
+         "1 extends 200-210 lease=3000 until=2100 => nothing; "
+         "2 acquires 0-10 lease=9000 of=b; 2 extends 100-110 lease=2000 of=b; "
+         "2 extends 200-210 lease=9000 until=2100 of=b => short extension"},
         {"ExtensionMustLastUntilTheNextExtension",
          "1 acquires 0-10; 1 extends 100-110 lease=10000 until=10000; "
          "1 claims 3000-3900 => short extension; 1 extends 2900-2910 lease=1000 => nothing"},
@@ -313,6 +339,9 @@ INSTANTIATE_TEST_SUITE_P(
          "3 holds 4000-5005 => nothing"},
         {"BusyIsFalseAfterAShortWaitForAFreeLock",
          "1 holds 0-10; 2 calls 5000-5500 what=try_lock_for outcome=busy => false busy"},
+        {"BusyIsExcusedByAFaultOnlyOnAQuorum",
+         "2 calls 5000-5010 what=try_lock outcome=busy; "
+         "client-kill|script-flush 4000-4001 => false busy; quorum => nothing"},
         {"BusyIsTrueWhileAnotherCallerIsAcquiring",
          "1..2 calls 5000-5010 what=try_lock outcome=busy => nothing"},
         {"BusyIsFalseWhileAPermitIsFree",
@@ -333,7 +362,7 @@ INSTANTIATE_TEST_SUITE_P(
          "1 acquires 0-10 token=1; 1 updates 20-30 outcome=connection_failed|timed_out; "
          "1 unlocks 1020-1030 => nothing; 1 applied => nothing; 1 applied => doubled update"},
         {"UpdateThatWasRefusedIsNotThere",
-         "master-kill 1000-1010; 1 acquires 0-10 token=1; "
+         "master-kill 300-1010; 1 acquires 0-10 token=1; "
          "1 updates 1020-1030 outcome=lease_lost|loading|no-master => nothing, guarded updates "
          "refused=1; "
          "1 applied token=1 => refused update applied"},

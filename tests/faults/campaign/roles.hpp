@@ -288,8 +288,8 @@ using Roles = std::vector<Role>;
 }
 
 /// Returns the workers with borrowed contexts, and a worker with a Client that queues among them.
-/// A borrowed waiter may sleep for the holder's lease, so even a doubled lease must stay below
-/// Bounds::patience.
+/// A borrowed waiter may sleep until the holder's lease ends, and extend() may double that lease.
+/// So the leases are less than half of Bounds::patience, after which a waiter counts as stuck.
 [[nodiscard]] inline Roles borrowed_roles() {
   return {
       {.names = {"brief", "renewed"},

@@ -65,6 +65,7 @@ class Story {
   void tell(const Step& step) {
     if (step.subject == "quorum") {
       bounds_.is_quorum = true;
+      bounds_.servers = 5;
       return;
     }
     if (step.subject == "surveys") return survey(step);
