@@ -213,7 +213,7 @@ TEST_F(AddressesOfAName, AreTriedUntilOneTakesTheConnection) {
   EXPECT_EQ(redis.string("GET", key), lock.id());
 }
 
-TEST_F(AddressesOfAName, AreAllWithinOneTimeLimit) {
+TEST_F(AddressesOfAName, ShareOneConnectTimeout) {
   const FullListener first{"127.0.0.2", server.endpoint().port};
   const FullListener second{"127.0.0.3", server.endpoint().port};
   names().set(host, {"127.0.0.2", "127.0.0.3", "127.0.0.2", "127.0.0.3"});
@@ -437,7 +437,7 @@ void PrintTo(const LastWords& last, std::ostream* stream) { *stream << last.word
 
 class LastWordsOfAServer : public ::testing::TestWithParam<LastWords> {};
 
-TEST_P(LastWordsOfAServer, AreReportedAndNotRetriedIfFinal) {
+TEST_P(LastWordsOfAServer, AreReportedAndRetriedOnlyIfTransient) {
   const auto& [words, code, is_final] = GetParam();
   for (const std::string user : {"", ":password@"}) {
     DisconnectingServer server{'-' + words};

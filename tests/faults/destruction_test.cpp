@@ -117,7 +117,7 @@ TEST_F(ClosingLock, EndsTheReadLockThatItsOnLostWaitsFor) {
   destroyed.get();
 }
 
-TEST_F(ClosingLock, RefusesTheCallbackOfItsOwnRelease) {
+TEST_F(ClosingLock, CannotBeLockedByACallbackThatItsDestructorCalls) {
   std::vector<std::error_code> errors;
   Options options;
   options.on_error = [&](const Error&) {
@@ -172,7 +172,7 @@ class BusyReceiver final : public redis_lock::detail::WaitReceiver {
   std::atomic<int> calls{0};
 };
 
-TEST_F(ClosingLock, IsAcquiredAgainIfItsGrantWasNotTakenForALease) {
+TEST_F(ClosingLock, IsAcquiredAgainIfNoCallbackAcceptsItsGrantWithinALease) {
   lock = std::make_unique<Lock>(client, name, renewed_for(1s));
   const auto receiver = std::make_shared<BusyReceiver>();
   const Stopwatch watch;

@@ -327,7 +327,7 @@ TEST_F(AsioLock, FreesTheHandlersMemoryBeforeInvokingIt) {
   EXPECT_EQ(in_use_then, 0);
 }
 
-TEST_F(AsioLock, EndsWithItsContextWhileItWaits) {
+TEST_F(AsioLock, MayBeDestroyedWithItsContextWhileItWaits) {
   held_by_somebody();
   bool was_resumed = false;
   {

@@ -21,7 +21,7 @@ class CacheOnRedis : public OnRedis {
 using CacheValues = CacheOnRedis;
 using CacheCreation = CacheOnRedis;
 
-TEST_F(CacheValues, AreThereUntilTheyExpire) {
+TEST_F(CacheValues, CanBeReadUntilTheyExpire) {
   EXPECT_EQ(cache.get(name), std::nullopt);
   cache.set(name, "value", 60s);
   EXPECT_EQ(cache.get(name), "value");
@@ -756,7 +756,7 @@ TEST_F(CacheInTrouble, DoesNotShareAComputationThatBeganEarlier) {
   EXPECT_EQ(after.get() + beside.get(), "22");
 }
 
-TEST_F(CacheInTrouble, ThatNeedsItsOwnValueIsADeadlockWithoutRedis) {
+TEST_F(CacheInTrouble, ReportsADeadlockIfCreateAsksForItsOwnKeyWhileRedisIsDown) {
   server.kill();
   const auto itself = [&] { get_or_create([] {}, computing); };
   EXPECT_EQ(error_of([&] { get_or_create(itself, computing); }),

@@ -386,7 +386,7 @@ class EndedWaitsOfLock : public OnRedis {
   }
 };
 
-TEST_F(EndedWaitsOfLock, CallbackMayAcquireByAnotherThread) {
+TEST_F(EndedWaitsOfLock, CallbackMayWaitForAnotherThreadThatLocks) {
   held_by_somebody();
   std::optional<Lock> lock;
   bool acquired = false;
@@ -439,7 +439,7 @@ TEST_F(EndedWaitsOfLock, IncludeWaitsForAThreadOfTheSameObject) {
   EXPECT_TRUE(lock.try_lock());
 }
 
-TEST_F(EndedWaitsOfLock, ExcludeAWaitThatFindsItsValue) {
+TEST_F(EndedWaitsOfLock, AreNotReportedForACacheCallerThatReceivesTheValue) {
   Cache cache{client};
   Lock maker = cache.lock(name);
   maker.lock();

@@ -61,7 +61,7 @@ TEST_F(Fencing, HoldersWithAndWithoutExcludeEachOther) {
   EXPECT_EQ(with.fencing_token(), 2U) << "only acquisitions count";
 }
 
-TEST_F(Fencing, LeaseIsThatOfTheOptions) {
+TEST_F(Fencing, AcquiresWithTheConfiguredLease) {
   Lock leased{client, name, fenced(12'345ms)},
       for_good{client, name, fenced(redis_lock::no_expiry)};
   leased.lock();

@@ -183,7 +183,7 @@ TEST_F(LockTimed, EndsSoonWhenTheClockIsSetForward) {
   }
 }
 
-TEST_F(LockTimed, WaitsOnWhenTheClockIsSetBack) {
+TEST_F(LockTimed, KeepsWaitingWhenTheClockIsSetBack) {
   WallClock::ahead = 0ns;
   held_by_somebody();
   auto waiting = start_until(WallClock::now() + 200ms);

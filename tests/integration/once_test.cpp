@@ -40,7 +40,7 @@ TEST_F(CallOnce, TryDoesNotWaitForARunner) {
   EXPECT_EQ(ran, 0);
 }
 
-TEST_F(CallOnce, TimedTryTellsBusyFromDone) {
+TEST_F(CallOnce, TimedTryDistinguishesBusyFromDone) {
   const auto try_for = [&](milliseconds max_wait) {
     return try_call_once_for(client, name, 60s, counting, max_wait);
   };

@@ -87,7 +87,7 @@ TEST_F(LocalHandoffs, KeepThreadsApartAndLoseNothing) {
   EXPECT_EQ(client.stats().released, 20'000U);
 }
 
-TEST_F(LocalHandoffs, SpareTheServerButAreNoMoreThanAllowed) {
+TEST_F(LocalHandoffs, SaveCommandsUpToTheConfiguredLimit) {
   for (const unsigned most : {1000U, 2U}) {
     const RedisServer server;
     Lock lock{server.uri(), name, handing_on(most)};

@@ -404,7 +404,7 @@ TEST_F(Recipes, FencedLockBooksOnce) {
 TEST_F(Recipes, FencedCallOnceBooksOnce) {
   expect_no_damage_but_without({"fence"}, fencing("once"));
 }
-TEST_F(Recipes, CountingDatabaseBooksOnce) {
+TEST_F(Recipes, LockWithTokensFromTheDatabaseBooksOnce) {
   expect_no_damage_but_without({"fence"}, fencing("count"));
 }
 

@@ -343,7 +343,7 @@ TEST_F(Refusal, IsCheckedOnceForALockWithoutExpiry) {
   EXPECT_EQ(asks, 1);
 }
 
-TEST_F(Refusal, OfTheWaitLeavesAGrantInDoubt) {
+TEST_F(Refusal, OfTheBlpopStillRequiresTheReleaseOfAGrant) {
   redis.hold("somebody", 30s);
   redis.put("lock-signal:n", string("no list"));
   redis.there = 1s;

@@ -112,7 +112,7 @@ TEST_F(PoolRules, AJobThatQueuesIsWokenWhenTheReservedConnectionIsBack) {
   EXPECT_TRUE(is_woken);
 }
 
-TEST_F(PoolRules, ASilentNewConnectionSaysNothingAboutOthers) {
+TEST_F(PoolRules, ATimeoutOfANewConnectionClosesNoOtherConnection) {
   reserve_and_wait();
   pool.give_back(open_working());
   time_out(open_silent(), 0s);
@@ -206,7 +206,7 @@ TEST_F(PoolRules, AHolderKeepsItsLastConnectionAfterARefusalUnlessItIsUseless) {
   EXPECT_TRUE(has_idle(Choice::reserved));
 }
 
-TEST_F(PoolRules, ARefusalOfAllWritesCountsOnlyIfANewConnectionDoesBetter) {
+TEST_F(PoolRules, ARefusalOfAllWritesClosesNothingUntilANewConnectionWorks) {
   reserve_and_wait();
   for (const auto* const text : {"NOREPLICAS", "BUSY", "LOADING"}) {
     auto reserved = pool.take(0, Choice::reserved);

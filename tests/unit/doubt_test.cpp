@@ -45,7 +45,7 @@ TEST_F(Doubt, RetryNeitherAdoptsNorFreesTheLateGrantOfALostAttempt) {
   EXPECT_EQ(redis.holder(), "mine");
 }
 
-TEST_F(Doubt, IsThereWhenTheConfirmationIsLost) {
+TEST_F(Doubt, RemainsIfTheReplyToTheConfirmingExtensionIsLost) {
   redis.hold_for(700ms);
   redis.meanwhile = [&](const Exchange& exchange) {
     redis.lose_next_reply = exchange.calls(extend_script);
@@ -59,7 +59,7 @@ TEST_F(Doubt, IsThereWhenTheConfirmationIsLost) {
   EXPECT_EQ(redis.holder(), "fresh-1");
 }
 
-TEST_F(Doubt, OfReleasingAGrantEndsWithAFreshId) {
+TEST_F(Doubt, AboutTheReleaseOfALateGrantEndsWithAFreshId) {
   redis.delay_next_reply = 1s;
   redis.meanwhile = [&](const Exchange& exchange) {
     redis.lose_next_command = exchange.tries();  // the one behind it, which gives back

@@ -569,7 +569,7 @@ TEST(Credentials, AreNamedAsTheReasonOfARefusal) {
   EXPECT_THAT(refused_credentials(error("WRONGPASS"), mistaken).what(), HasSubstr(":password@"));
 }
 
-TEST(AMissingRight, IsNotTransient) {
+TEST(SocketError, IsNotTransientIfPermissionIsDenied) {
   EXPECT_FALSE(redis_lock::detail::failure_of_socket(EACCES).is_transient());
   EXPECT_TRUE(redis_lock::detail::failure_of_socket(ENOENT).is_transient());
 }

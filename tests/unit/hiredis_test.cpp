@@ -296,7 +296,7 @@ TEST_F(IdleConnection, IsBusyWithUnsentCommandsOrUnreadReplies) {
   EXPECT_TRUE(has_owner_commands_in_flight(*context));
 }
 
-TEST_F(Poison, LeavesNoPartOfAReplyToTheOwner) {
+TEST_F(Poison, KeepsTheApplicationFromReadingTheRestOfAReply) {
   sockets.peer_sends("*3\r\n:1\r\n");
   {
     IncomingReply short_lived;

@@ -82,7 +82,7 @@ TEST_F(LeaseEnds, AreKeptByARenewalOnlyIfItAsksForTheRemainingLease) {
   EXPECT_EQ(end.certain_until(), start + 29698ms) << "a new master may have no more than that";
 }
 
-TEST_F(LeaseEnds, WarnAfterTheRenewalThatFollowsALongExtension) {
+TEST_F(LeaseEnds, DoNotWarnEarlierAfterALongExtension) {
   LeaseEnd short_end{102ms};
   short_end.on_granted(start, 102ms);
   short_end.on_extension_sent(start, 1h);

@@ -439,7 +439,7 @@ TEST_F(WaiterOnNodes, CountsNoClaimAsALease) {
   EXPECT_GT(leases.rule().held_until(), start + 5s);
 }
 
-TEST(QuorumStatesWhileNodesConnect, AreAwaitedIfTheyComeRightAfterTheMajority) {
+TEST(QuorumStatesWhileNodesConnect, WaitForANodeThatConnectsRightAfterTheMajority) {
   const IdSource ids;
   const Time start{1s};
   QuorumState leases{3, 3s};

@@ -141,7 +141,7 @@ TEST(Renewal, ThatPostponesNothingIsFollowedByAPause) {
   EXPECT_LE(count, 21) << "the pause is a twentieth of the lease";
 }
 
-TEST(LateRenewal, IsALoss) {
+TEST(LateRenewal, CountsAsALossIfItsReplyComesAfterTheLease) {
   int count = 0;
   (void)renew_until_lost([&](Lease& renewed, Time /*deadline*/) {
     ++count;

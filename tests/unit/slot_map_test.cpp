@@ -18,7 +18,7 @@ Reply server(Reply host, long long port) {
 }
 Reply server(const char* host, long long port) { return server(string(host), port); }
 
-TEST(Slot, IsThatOfTheSpecification) {
+TEST(Slot, MatchesTheClusterSpecification) {
   // From the specification, and from CLUSTER KEYSLOT of a server.
   EXPECT_EQ(slot_of("123456789"), 0x31C3 % 16384);
   EXPECT_EQ(slot_of(""), 0);
