@@ -58,9 +58,9 @@ std::string time_left_text(const std::optional<std::chrono::milliseconds>& time_
 /// passed a URI in place of the name.
 std::string name_text(const std::string& name) { return printable(without_credentials(name)); }
 
-/// Hides the credentials in the name of a lock or marker that was found in Redis. name_text() takes
-/// redis://cache:main for a user and a password without a host. This function shows such a name,
-/// because the key proves that it is not a mistyped URI.
+/// Hides the credentials in the name of a lock or marker that was found in Redis. It hides less than
+/// name_text(), which would mask "main" in redis://cache:main as a possible password. A name that
+/// exists in Redis is not a mistyped URI, so it is masked only if it contains "@" or "password=".
 std::string existing_name(const std::string& name) {
   const bool may_have_credentials =
       name.find('@') != name.npos || name.find("password=") != name.npos;

@@ -112,8 +112,9 @@ class Supervisor {
     terminating_leftovers
   };
 
-  /// Starts to terminate the command if the lock is lost, or if `expires_at` is too near. That time
-  /// is read before the check for a loss, so that a loss in between still gets the whole --grace.
+  /// Starts to terminate the command if the lock is lost, or if `expires_at` is too near. The caller
+  /// reads `expires_at` before this function checks for a loss. In the other order, a loss between
+  /// the two reads would look like an expiry, and the command would not get its --grace.
   void terminate_if_lost(Clock::time_point expires_at) {
     const bool is_lost = lost_ || !lockable_.is_owned();
     const auto terminate_at = run_.termination_time(expires_at);

@@ -24,7 +24,8 @@ class StringList : private std::vector<std::string> {
   StringList() = default;
   /// Refers to `strings`, which must outlive this object.
   StringList(const Strings& strings) noexcept : borrowed_(&strings) {}
-  /// Refuses `{{number, text}}`, whose inner braces would make a vector without a warning.
+  /// Makes `{{number, text}}` a compile error. The inner braces would otherwise create a vector
+  /// with `number` copies of the text.
   explicit StringList(std::pair<std::size_t, std::string>) = delete;
   /// Accepts an application's type that converts to a vector.
   template <class Other, class = std::enable_if_t<std::is_convertible_v<Other, Strings> &&

@@ -152,7 +152,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     const bool is_timeout = failure.code() == errc::timed_out;
     const bool is_early =
         is_timeout && (failed.is_deadline_timeout(failure) || !is_overdue(failed));
-    if (is_from_replica(failure)) close_siblings(failed, never, true);
+    if (is_from_replica(failure)) close_siblings(failed, never, /*includes_reserved=*/true);
     // If the server has vanished, all idle connections to it are dead, and each would make one
     // short call time out. So even an early timeout closes them, except for a needed reserved
     // connection.
@@ -182,7 +182,7 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// reserves `better` instead. The caller keeps `better`.
   void replace_reserved(Connection& better) noexcept try {
     reservations_.forget(better);  // its attempt may have been a long wait, which has ended
-    close_siblings(better, never, true);
+    close_siblings(better, never, /*includes_reserved=*/true);
     reserve_if_needed(better);
   } catch (const std::exception&) {  // out of memory: the next refusal leads here again
   }

@@ -148,8 +148,9 @@ inline constexpr const char* duration_forms =
   return end == name.npos ? visible_text(name) : visible_text(name.substr(0, end + 1)) + "***";
 }
 
-/// Returns a path for a message, like without_misplaced_password(). A real path may contain
-/// separators, as in `/R&D/redis.sock`, so they count only if the path seems to hold a parameter.
+/// Returns a path for a message, without a password that a typo may have put into it. A real path
+/// such as `/R&D/redis.sock` may contain `&`, `;` or `?`. So these hide the rest of the path only
+/// if `=` or `:` follows them, or if the path contains the word "password".
 [[nodiscard]] inline std::string path_without_password(std::string_view path) {
   const bool has_parameter = path.find_first_of("=:", path.find_first_of("&;?")) != path.npos ||
                              contains_in_any_case(path, "password");

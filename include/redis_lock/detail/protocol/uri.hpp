@@ -403,8 +403,8 @@ class UriParser {
     const bool is_word = name.find_first_not_of(letters) == name.npos;
     const bool is_before_host = uri_.find('@', uri_.find('?')) != uri_.npos;
     if (name.empty() || !is_word || !has_value || is_before_host) return {};
-    // Any text after the word "password" may be a secret. The search stops before the last letter
-    // of `name`, so that a parameter that is itself called `password` is still quoted.
+    // Do not quote a name that comes after the word "password", because it may be part of the
+    // secret. The name `password` itself is safe, so the search omits the last letter of `name`.
     const auto last_letter = static_cast<std::size_t>(&name.back() - uri_.data());
     if (contains_in_any_case(uri_.substr(0, last_letter), "password")) return {};
     return ", \"" + std::string(name) + '"';

@@ -38,7 +38,7 @@ class QuorumKeeper final : public Loop::Job {
   /// maintenance can be scheduled.
   QuorumKeeper(std::shared_ptr<Loop> loop,
                std::function<void(QuorumChannels&)> schedule_maintenance)
-      : Loop::Job(true),
+      : Loop::Job(/*is_urgent=*/true),
         loop_(std::move(loop)),
         schedule_maintenance_(std::move(schedule_maintenance)) {}
 
@@ -79,7 +79,8 @@ class QuorumKeeper final : public Loop::Job {
     const std::lock_guard guard{mutex_};
     lease->quorum.start_release(Time::clock::now());
     active_leases_.erase(lease);
-    channels_->queue_releases(lease, false);  // pipelined after the loop's own requests, if any
+    // These releases are pipelined after the loop's own requests, if there are any.
+    channels_->queue_releases(lease, /*is_over=*/false);
     for (auto& channel : *channels_) {
       channel.ignore_replies_for(lease);
       if (channel.has_unsent()) loop_->schedule(*this);

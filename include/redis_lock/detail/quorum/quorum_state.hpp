@@ -262,7 +262,8 @@ class QuorumState : Pinned {
              node.key.confirmed_at() >= operation_began_at_;
     };
     if (!is_majority(is_confirmed)) return std::nullopt;  // a key has vanished since its reply
-    // A request that fails after the confirmation clears `last_result`, but undoes nothing.
+    // A node may confirm the extension, and then fail a later request. That clears `last_result`,
+    // but the key is still extended. So do not require `last_result` to be `ok`.
     const auto is_extended = [&](const NodeView& node) {
       return is_confirmed(node) && node.last_result != ScriptResult::not_expirable;
     };
