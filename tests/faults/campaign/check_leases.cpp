@@ -18,7 +18,7 @@ class Leases : OneLock {
     }
     for (const auto* const call : lock.operations) {
       if (call->what == "call_once" && call->outcome == "lease_lost")
-        require_fault(*call, call->span, lock.lease);
+        require_fault(*call, lease_time_of(*call), lock.lease);
     }
   }
 
@@ -48,16 +48,34 @@ class Leases : OneLock {
     return shortest;
   }
 
-  /// Returns whether a QuorumLock has met so many faults that most of its nodes may lack the key. A
-  /// node that has missed a release keeps the old key for a lease, and so cannot take the new one.
+  /// Returns whether a node of a QuorumLock has failed while so many others may have lacked the key
+  /// that no majority was left. A node that has missed a release keeps the old key for a lease, and
+  /// so cannot take the new one. A paused or killed rival can block a whole minority in that way.
   [[nodiscard]] bool may_lack_a_majority(const Hold& hold) const {
-    if (!bounds.is_quorum) return false;
     const Span at_risk{hold.acquisition->span.end - hold.longest_lease - bounds.settle(),
                        hold.loss->span.end};
-    const auto count = std::count_if(
-        timeline.faults.begin(), timeline.faults.end(),
-        [&](const Fault& fault) { return bounds.hits_a_node(fault) && fault.span.meets(at_risk); });
-    return static_cast<std::uint64_t>(count) > bounds.servers / 2;
+    const auto minority = bounds.servers / 2;
+    std::uint64_t missing = 0;
+    bool has_node_failed = false;
+    for (const auto& fault : timeline.faults) {
+      if (!fault.span.meets(at_risk) || !fault.concerns(name)) continue;
+      if (fault.process != 0 && fault.process != hold.acquisition->process) missing += minority;
+      if (!bounds.hits_a_node(fault)) continue;
+      const bool stops_renewals = !fault.kind->has(FaultKind::spares_renewals);
+      if (stops_renewals || fault.kind->has(FaultKind::refuses)) ++missing;
+      has_node_failed = has_node_failed || stops_renewals;
+    }
+    return has_node_failed && missing > minority;
+  }
+
+  /// Returns the part of the call_once() `call` in which its lease may have expired. That part
+  /// begins one lease before the job, because the process may have been paused after the grant.
+  [[nodiscard]] Span lease_time_of(const Operation& call) const {
+    for (const auto* const job : lock.operations) {
+      if (job->what == "job" && job->process == call.process && job->hold == call.number)
+        return call.span.shared_with({job->span.begin - lock.lease, call.span.end});
+    }
+    return call.span;
   }
 
   /// Reports the loss that `call` has found, unless faults can have stopped the renewals of a

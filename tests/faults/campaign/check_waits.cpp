@@ -90,8 +90,8 @@ class Waits : OneLock {
       const auto end = spans.empty() ? call.end : std::max(call.end, spans.back().end);
       callers.push_back({call.begin, end + bounds.idle});
     }
-    // A writer or a caller for a permit is itself among `callers`, so it needs one more than the
-    // number of permits. Readers were left out, so one writer is enough for a reader.
+    // A reader may fail if there is one writer. Any other call may fail if its rivals take all
+    // permits. Such a call is itself among `callers`, which makes one caller more.
     return Spans{covered(callers, permits == any_number ? 1 : permits + 1)};
   }
 

@@ -52,7 +52,8 @@ bool is_explained(const Operation& operation, const OneLock& one, const Spans& f
     return times.disturbances.meets(operation.span) || failovers.meets(operation.span);
   if (error == "refused" || error == "maxclients") {
     auto span = operation.span;
-    // An unlock() repeats the error of an earlier unlock(), until the Client has reconnected.
+    // An unlock() repeats the error of an earlier unlock() that could not reach the server, until
+    // the Client has reconnected: see "Time limits" in docs/errors.md.
     if (error == "maxclients" && operation.unlocks() && !one.bounds.is_quorum)
       span.begin -= one.bounds.settle();
     // If the lease expires during the extend() of a QuorumLock, the error can repeat an earlier
@@ -159,7 +160,8 @@ const Spans& FaultTimes::outages_of(int process) const {
 
 const Spans& FaultTimes::lost_replies_of(int process) const {
   const auto silences = [&](const Fault& fault) {
-    return fault.hinders(process, family_) && !fault.kind->has(FaultKind::refuses);
+    return fault.hinders(process, family_) && !fault.kind->has(FaultKind::refuses) &&
+           !fault.kind->has(FaultKind::spares_renewals);
   };
   const auto [entry, is_new] = lost_replies_.try_emplace(process);
   if (is_new) entry->second = timeline_.spans_where(silences, bounds_.settle());

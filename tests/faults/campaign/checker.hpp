@@ -114,10 +114,10 @@ class FaultTimes {
   [[nodiscard]] const Spans& failures_of(int process) const;
   /// Returns the times of failures_of(), each prolonged by Bounds::settle().
   [[nodiscard]] const Spans& outages_of(int process) const;
-  /// Returns the times of outages_of(), without the faults in which the server replies with errors.
+  /// Returns the times of outages_of(), without the faults during which the server still replies.
   [[nodiscard]] const Spans& lost_replies_of(int process) const;
   /// Returns the times of the faults that can make the renewals of the worker `process` fail, each
-  /// prolonged by `recovery`. One node of a quorum cannot do that.
+  /// prolonged by `recovery`. Leaves out the faults of a quorum's nodes, which hit only a minority.
   [[nodiscard]] Spans renewal_failures_of(int process, milliseconds recovery = {}) const;
 
   Spans faults;             ///< All faults.

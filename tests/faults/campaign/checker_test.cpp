@@ -273,7 +273,8 @@ INSTANTIATE_TEST_SUITE_P(
          "server-stop|disk-full|machine-stall 100-2000 => nothing"},
         {"LossIsNotExcusedByAFaultThatSparesRenewals",
          "1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost; "
-         "memory-full|script-flush|reshard|maxclients|descriptor-limit 100-2000 => not renewed"},
+         "memory-full|script-flush|reshard|maxclients|descriptor-limit|replica-kill|replica-stop|"
+         "sentinel-stop 100-2000 => not renewed"},
         {"LossIsNotExcusedByAFaultLongBeforeTheLastRenewal",
          "1 acquires 0-10; server-stop 100-200; 1 claims 9000-9900; "
          "1 unlocks 11000-11010 outcome=lease_lost => not renewed"},
@@ -285,12 +286,20 @@ INSTANTIATE_TEST_SUITE_P(
          "server-stop 3000-7500 => not renewed; server-stop 7500-7600 => nothing"},
         {"LossOfAJobsLockIsNotExcusedByABriefFault",
          "1 runs 0-10500 job=9000 outcome=lease_lost; client-kill 3000-3001 => not renewed"},
+        {"LossOfAJobsLockIsNotExcusedByAFaultLongBeforeTheJob",
+         "1 runs 0-21000 job=20000 outcome=lease_lost; server-stop 1000-8000 => not renewed"},
         {"LossIsExcusedByABriefFaultThatFreesTheLock",
          "1 acquires 0-10 lease=9000; 1 unlocks 9500-9510 outcome=lease_lost; "
          "reset|flush-all|promotion 8000-8001 => nothing"},
         {"LossOnAQuorumIsNotExcusedByAMinorityOfItsNodes",
          "quorum; 1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost; node-stop 100-2000; "
          "maxclients 100-2000 => not renewed; node-kill 2100-3000 => nothing"},
+        {"LossOnAQuorumNeedsANodeThatStopsRenewing",
+         "quorum; 1 acquires 0-10; 1 unlocks 5000-5010 outcome=lease_lost; memory-full 0-100; "
+         "memory-full 0-200; memory-full 300-400 => not renewed; node-stop 500-3000 => nothing"},
+        {"LossOnAQuorumIsExcusedByOneNodeAndTheKeysOfAKilledRival",
+         "quorum; waiter-kill 5-100 process=2; 1 acquires 20-30; "
+         "1 unlocks 5000-5010 outcome=lease_lost => not renewed; node-stop 40-5000 => nothing"},
         {"LossOnAQuorumIsExcusedByALimitOfDescriptors",
          "quorum; descriptor-limit 100-2000 process=1; 1 acquires 0-10; "
          "1 unlocks 5000-5010 outcome=lease_lost => nothing"},
@@ -314,7 +323,7 @@ INSTANTIATE_TEST_SUITE_P(
          "1 extends 300-310 lease=10000 until=1300 => short extension"},
         {"ExtensionIsCappedByARetriedExtension",
          "1 acquires 0-10; 1 extends 100-110 lease=2000; "
-         "1 extends 200-210 lease=10000 until=2100 => short extension; "
+         "1 extends 200-210 lease=10000 until=2100; script-flush 50-51 => short extension; "
          "link-drop 105-106 => nothing"},
         {"ExtensionIsNotCappedByARefusedExtension",
          "1 acquires 0-10; disk-full 90-120; 1 extends 100-110 lease=2000 outcome=refused; "

@@ -78,12 +78,13 @@ inline constexpr std::array fault_kinds{
     FaultKind{"link-swallow"},       // a command runs, but its open connection stays unresponsive
 
     // Faults of servers with replicas.
-    FaultKind{"master-kill"},      // SIGKILL, and a restart without the data, as a replica
-    FaultKind{"master-stop"},      // SIGSTOP, which may or may not last until a failover
-    FaultKind{"replica-kill"},     // SIGKILL, and a restart without the data
-    FaultKind{"replica-stop"},     // SIGSTOP
-    FaultKind{"replacement"},      // a replica is replaced by one at a new address
-    FaultKind{"sentinel-stop"},    // SIGSTOP of one sentinel
+    FaultKind{"master-kill"},  // SIGKILL, and a restart without the data, as a replica
+    FaultKind{"master-stop"},  // SIGSTOP, which may or may not last until a failover
+    FaultKind{"replica-kill",
+              FaultKind::spares_renewals},  // SIGKILL, and a restart without the data
+    FaultKind{"replica-stop", FaultKind::spares_renewals},  // SIGSTOP
+    FaultKind{"replacement"},  // a replica is replaced by one at a new address
+    FaultKind{"sentinel-stop", FaultKind::spares_renewals},  // SIGSTOP of one sentinel
     FaultKind{"manual-failover"},  // SENTINEL FAILOVER, CLUSTER FAILOVER or REPLICAOF NO ONE
 
     // Faults of a cluster.
