@@ -34,8 +34,8 @@ struct CacheTerms {
   /// were already waiting share its result. Each time another max_wait elapses, one more caller
   /// starts computing. Of the callers whose max_wait is 0, only one computes at a time. Such a
   /// result is not stored: the holder of the lock stores its own. Later callers with a shorter
-  /// max_wait do not prolong the wait. So many more callers may compute at a time if max_wait
-  /// differs from call to call: prefer one or two fixed values.
+  /// max_wait do not prolong the wait. If max_wait differs from call to call, far more callers may
+  /// therefore compute at a time: prefer one or two fixed values.
   ///
   /// If max_wait is less than Endpoint::retry_for, it also limits how long the call keeps trying to
   /// reach Redis before create(). Each reply may still take Endpoint::command_timeout.

@@ -181,7 +181,9 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   /// Closes the idle connections to the address of `better`, including the reserved one, and
   /// reserves `better` instead. The caller keeps `better`.
   void replace_reserved(Connection& better) noexcept try {
-    reservations_.forget(better);  // its attempt may have been a long wait, which has ended
+    // `better` may have carried a wait. A connection has only one duty, so it would otherwise stay
+    // in the list of waits even after it is destroyed.
+    reservations_.forget(better);
     close_siblings(better, never, /*includes_reserved=*/true);
     reserve_if_needed(better);
   } catch (const std::exception&) {  // out of memory: the next refusal leads here again
@@ -503,8 +505,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
 
   const Topology& topology_;
   const milliseconds command_timeout_ = topology_.endpoint().command_timeout;
-  /// Whether `max_idle` can close the last idle connection to a server. On a cluster, any
-  /// `max_idle` can, because it counts the connections to all servers together.
+  /// Whether `max_idle` can close the last idle connection to a server. On a cluster, any limit
+  /// can, because it counts the connections to all servers together. The default sets no limit.
   const bool max_idle_may_close_last_ = topology_.is_cluster()
                                             ? topology_.endpoint().max_idle != Endpoint{}.max_idle
                                             : topology_.endpoint().max_idle == 0;

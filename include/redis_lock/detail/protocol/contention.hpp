@@ -25,8 +25,8 @@ struct Contention {
   /// release may be about to wake a waiter.
   bool has_unconfirmed_release = false;
   /// True if the lock has passed to another client while a waiter on a borrowed context was
-  /// blocked. Becomes false again when an acquisition succeeds within the BLPOP timeout of a waiter
-  /// that was not overtaken.
+  /// blocked. Becomes false again when an acquisition succeeds so soon that one short BLPOP would
+  /// have sufficed, which means within 3 s by default.
   bool was_overtaken = false;
 
   /// Returns whether the lock is hot: the last short_waits_to_become_hot waits were all short. The
