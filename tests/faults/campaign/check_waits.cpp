@@ -186,7 +186,7 @@ class Waits : OneLock {
       if (!operation->waits()) continue;
       if (is_hit_before_first_probe(*operation)) ++report.figures["waits hit before a probe"];
       if (operation->span.length() <= bounds.patience) continue;
-      const auto blockages = blockages_of(*operation);
+      const auto blockages = times.blockages_of(operation->process, bounds.settle());
       for (const auto& free : free_spans(operation->span)) {
         if (free.length() - blockages.shared_with(free) <= bounds.patience) continue;
         report.findings.push_back({Violation::stuck_waiter, free.end,
@@ -195,16 +195,6 @@ class Waits : OneLock {
                                        in_seconds(free.length())});
       }
     }
-  }
-
-  /// Returns the times in which a fault may keep `wait` from taking a free lock. The faults of
-  /// other workers cannot do that. Nor can the faults of a quorum's nodes, which only hit a
-  /// minority.
-  [[nodiscard]] Spans blockages_of(const Operation& wait) const {
-    const auto blocks = [&](const Fault& fault) {
-      return !bounds.hits_a_node(fault) && fault.hinders(wait.process, name);
-    };
-    return timeline.spans_where(blocks, bounds.settle());
   }
 
   /// Returns whether a fault began after the wait, and before the wait's first probe.

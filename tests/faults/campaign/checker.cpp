@@ -144,36 +144,36 @@ FaultTimes::FaultTimes(const Timeline& timeline, const std::string& family, cons
   disturbances = timeline.spans_where(concerns, bounds.settle());
 }
 
-const Spans& FaultTimes::failures_of(int process) const {
-  const auto hinders = [&](const Fault& fault) { return fault.hinders(process, family_); };
-  const auto [entry, is_new] = failures_.try_emplace(process);
-  if (is_new) entry->second = timeline_.spans_where(hinders);
+const Spans& FaultTimes::hindrances_of(int process, milliseconds prolonged_by,
+                                       unsigned ignored_effects) const {
+  const auto hinders = [&](const Fault& fault) {
+    return fault.hinders(process, family_) && (fault.kind->effects & ignored_effects) == 0;
+  };
+  const auto [entry, is_new] = hindrances_.try_emplace({process, prolonged_by, ignored_effects});
+  if (is_new) entry->second = timeline_.spans_where(hinders, prolonged_by);
   return entry->second;
 }
 
+const Spans& FaultTimes::failures_of(int process) const { return hindrances_of(process, {}); }
+
 const Spans& FaultTimes::outages_of(int process) const {
-  const auto hinders = [&](const Fault& fault) { return fault.hinders(process, family_); };
-  const auto [entry, is_new] = outages_.try_emplace(process);
-  if (is_new) entry->second = timeline_.spans_where(hinders, bounds_.settle());
-  return entry->second;
+  return hindrances_of(process, bounds_.settle());
 }
 
 const Spans& FaultTimes::lost_replies_of(int process) const {
-  const auto silences = [&](const Fault& fault) {
-    return fault.hinders(process, family_) && !fault.kind->has(FaultKind::refuses) &&
-           !fault.kind->has(FaultKind::spares_renewals);
+  return hindrances_of(process, bounds_.settle(), FaultKind::refuses | FaultKind::spares_renewals);
+}
+
+Spans FaultTimes::blockages_of(int process, milliseconds recovery) const {
+  const auto blocks = [&](const Fault& fault) {
+    return fault.hinders(process, family_) && !bounds_.hits_a_node(fault);
   };
-  const auto [entry, is_new] = lost_replies_.try_emplace(process);
-  if (is_new) entry->second = timeline_.spans_where(silences, bounds_.settle());
-  return entry->second;
+  return timeline_.spans_where(blocks, recovery);
 }
 
 Spans FaultTimes::renewal_failures_of(int process, milliseconds recovery) const {
   // A QuorumLock has no reserved connections, so a limit of descriptors can stop its renewals too.
-  const auto hits_all_nodes = [&](const Fault& fault) {
-    return fault.hinders(process, family_) && !bounds_.hits_a_node(fault);
-  };
-  if (bounds_.is_quorum) return timeline_.spans_where(hits_all_nodes, recovery);
+  if (bounds_.is_quorum) return blockages_of(process, recovery);
   const auto interrupts = [&](const Fault& fault) {
     return fault.hinders(process, family_) && !fault.kind->has(FaultKind::spares_renewals) &&
            !fault.kind->has(FaultKind::limits_connections);

@@ -8,6 +8,7 @@
 #include <cstddef>
 #include <map>
 #include <optional>
+#include <tuple>
 
 #include "history.hpp"
 #include "timeline.hpp"
@@ -116,8 +117,11 @@ class FaultTimes {
   [[nodiscard]] const Spans& outages_of(int process) const;
   /// Returns the times of outages_of(), without the faults during which the server still replies.
   [[nodiscard]] const Spans& lost_replies_of(int process) const;
+  /// Returns the times of failures_of(), each prolonged by `recovery`. Leaves out the faults of a
+  /// quorum's nodes, which hit only a minority.
+  [[nodiscard]] Spans blockages_of(int process, milliseconds recovery) const;
   /// Returns the times of the faults that can make the renewals of the worker `process` fail, each
-  /// prolonged by `recovery`. Leaves out the faults of a quorum's nodes, which hit only a minority.
+  /// prolonged by `recovery`.
   [[nodiscard]] Spans renewal_failures_of(int process, milliseconds recovery = {}) const;
 
   Spans faults;             ///< All faults.
@@ -129,12 +133,16 @@ class FaultTimes {
   Spans expiry_delays;      ///< The faults that make keys expire late.
 
  private:
+  /// Returns the times of the faults that can make the calls of the worker `process` fail, except
+  /// for the faults that have any of the `ignored_effects`.
+  [[nodiscard]] const Spans& hindrances_of(int process, milliseconds prolonged_by,
+                                           unsigned ignored_effects = 0) const;
+
   const Timeline& timeline_;
   const Bounds& bounds_;
   const std::string family_;
-  mutable std::map<int, Spans> failures_;      // the cached results of failures_of()
-  mutable std::map<int, Spans> outages_;       // the cached results of outages_of()
-  mutable std::map<int, Spans> lost_replies_;  // the cached results of lost_replies_of()
+  /// The results of hindrances_of(), by its arguments.
+  mutable std::map<std::tuple<int, milliseconds, unsigned>, Spans> hindrances_;
 };
 
 /// The base of the rules that judge each lock separately.
