@@ -33,6 +33,7 @@ set(sources
   slot_map_test.cpp
   round_trips_test.cpp
   task_test.cpp
+  wait_list_test.cpp
   wait_monitor_test.cpp
   ${of_posix}
 )

@@ -3,6 +3,7 @@
 // The interfaces between a lock object, its asynchronous waits, and their receivers.
 
 #include <atomic>
+#include <condition_variable>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -19,7 +20,8 @@ namespace redis_lock::detail {
 /// loop of the application. Thread-safe.
 class WaitList : Pinned {
  public:
-  /// A wait that can be registered in a WaitList.
+  /// A wait that can be registered in a WaitList. A member that is still registered when it is
+  /// destroyed must call remove() first in its destructor, because end_all() waits for that call.
   class Member : Pinned {
    public:
     virtual ~Member() = default;
@@ -43,27 +45,44 @@ class WaitList : Pinned {
   void remove(const Member& member) noexcept {
     const std::lock_guard guard{mutex_};
     members_.erase(&member);
+    member_removed_.notify_all();
   }
 
   /// Ends all members, and then waits for their running callbacks. The order matters, because the
-  /// callback of one member may be waiting for another member. Afterwards add() fails.
+  /// callback of one member may be waiting for another member. Afterwards add() fails, and further
+  /// calls of end_all() do nothing.
   void end_all() noexcept {
-    std::unique_lock guard{mutex_};
-    has_ended_ = true;
-    const auto all = std::exchange(members_, {});
-    guard.unlock();
-    for (const auto& [address, each] : all) {
-      if (const auto member = each.lock()) member->cancel_for_destruction();
+    {
+      const std::lock_guard guard{mutex_};
+      if (has_ended_.exchange(true) || members_.empty()) return;
     }
-    for (const auto& [address, each] : all) {
-      if (const auto member = each.lock()) member->await_callback();
-    }
+    for (auto member = member_after(nullptr); member; member = member_after(member.get()))
+      member->cancel_for_destruction();
+    for (auto member = member_after(nullptr); member; member = member_after(member.get()))
+      member->await_callback();
   }
   /// Returns a flag that is false until end_all() begins to end the waits, and true from then on.
   [[nodiscard]] const std::atomic<bool>& has_ended() const noexcept { return has_ended_; }
 
  private:
+  /// Returns the next member after `previous`, or null if there is none. Pass null to get the first
+  /// member.
+  ///
+  /// Skips a member that another thread is destroying, but only after its call of remove(). That
+  /// thread may have just used the list's owner, and a failed weak_ptr::lock() does not order that
+  /// use before the owner's destruction. The mutex does.
+  [[nodiscard]] std::shared_ptr<Member> member_after(const Member* previous) noexcept {
+    std::unique_lock guard{mutex_};
+    for (;;) {
+      const auto next = members_.upper_bound(previous);
+      if (next == members_.end()) return nullptr;
+      if (auto member = next->second.lock()) return member;
+      member_removed_.wait(guard);
+    }
+  }
+
   std::mutex mutex_;
+  std::condition_variable member_removed_;
   std::atomic<bool> has_ended_{false};                      // written with mutex_ held
   std::map<const Member*, std::weak_ptr<Member>> members_;  // guarded by mutex_
 };
