@@ -33,7 +33,11 @@
 ///
 /// **Cancelling** through the associated cancellation slot works until the handler runs. If the
 /// lock was already granted, it is released. If the execution context is destroyed, its waits are
-/// cancelled, and their handlers are not called.
+/// cancelled, and their handlers are not called. With the following executors, the library may use
+/// the context after its destruction, so let the handler run before you destroy the context:
+/// - an executor that exposes no context, such as that of an `any_completion_handler`;
+/// - an `io_context::strand` inside an `asio::executor`;
+/// - an executor of your own that discards posted functions without running them.
 ///
 /// **~Lock()** waits while another thread runs a handler that was given the lock. So you can
 /// abandon a future, and destroy it together with its lock, at any moment.
@@ -62,6 +66,7 @@
 #include <asio/prefer.hpp>
 #include <asio/query.hpp>
 #include <asio/require.hpp>
+#include <asio/strand.hpp>
 #include <asio/system_error.hpp>
 #include <asio/system_executor.hpp>
 #include <asio/version.hpp>

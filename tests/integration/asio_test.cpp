@@ -360,6 +360,59 @@ TEST_F(AsioLock, EndsWithTheContextOfAnOldStrand) {
   EXPECT_TRUE(are_waiting(0));
 }
 
+/// A service that calls `on_shutdown` when the context shuts down. The call comes after newer services
+/// have shut down, and before older ones do.
+struct ShutdownHook final : asio::execution_context::service {
+  static inline asio::execution_context::id id;
+  explicit ShutdownHook(asio::execution_context& context) : service(context) {}
+  void shutdown() override { on_shutdown(); }
+  std::function<void()> on_shutdown;
+};
+
+/// A context that has been used for a wait before it gets its first strand. Strands are unsafe to use
+/// once their service has shut down, so the library must end its waits earlier.
+class AsioLockOnALaterStrand : public AsioLock {
+ protected:
+  AsioLockOnALaterStrand() {
+    held_by_somebody();
+    const auto ignored = [](std::exception_ptr, const std::unique_lock<Lock>&) {};
+    async_lock_for(*lock, 0s, asio::bind_executor(*short_lived, ignored));
+    short_lived->run();
+    hook = &asio::use_service<ShutdownHook>(*short_lived);
+  }
+
+  /// Starts a wait whose handler runs on `executor`. Returns a pointer that expires with the handler.
+  template <class Executor>
+  [[nodiscard]] std::weak_ptr<int> wait_on(const Executor& executor) {
+    const auto owned = std::make_shared<int>();
+    const auto owner = [owned](std::exception_ptr, const std::unique_lock<Lock>&) {};
+    async_lock(*lock, asio::bind_executor(executor, owner));
+    return owned;
+  }
+
+  std::optional<asio::io_context> short_lived{std::in_place};
+  ShutdownHook* hook = nullptr;
+};
+
+TEST_F(AsioLockOnALaterStrand, EndsBeforeTheStrandShutsDown) {
+  const auto handler = wait_on(asio::any_io_executor{asio::make_strand(*short_lived)});
+  hook->on_shutdown = [&] { EXPECT_TRUE(handler.expired()); };
+  short_lived.reset();
+}
+
+TEST_F(AsioLockOnALaterStrand, EndsBeforeAnOldStrandShutsDown) {
+  const auto handler = wait_on(asio::io_context::strand{*short_lived});
+  hook->on_shutdown = [&] { EXPECT_TRUE(handler.expired()); };
+  short_lived.reset();
+}
+
+TEST_F(AsioLockOnALaterStrand, EndsWithTheContextIfItBeginsDuringTheShutdown) {
+  std::weak_ptr<int> handler;
+  hook->on_shutdown = [&, &ending = *short_lived] { handler = wait_on(asio::make_strand(ending)); };
+  short_lived.reset();
+  EXPECT_TRUE(handler.expired());
+}
+
 TEST_F(AsioLock, IsReleasedWhenItsContextEnds) {
   bool was_called = false;
   {

@@ -20,8 +20,8 @@ namespace redis_lock::detail {
 /// loop of the application. Thread-safe.
 class WaitList : Pinned {
  public:
-  /// A wait that can be registered in a WaitList. A member that is still registered when it is
-  /// destroyed must call remove() first in its destructor, because end_all() waits for that call.
+  /// A wait that can be registered in a WaitList. If a member can still be registered when it is
+  /// destroyed, its destructor must begin with remove(), because end_all() waits for that call.
   class Member : Pinned {
    public:
     virtual ~Member() = default;
@@ -68,9 +68,9 @@ class WaitList : Pinned {
   /// Returns the next member after `previous`, or null if there is none. Pass null to get the first
   /// member.
   ///
-  /// Skips a member that another thread is destroying, but only after its call of remove(). That
-  /// thread may have just used the list's owner, and a failed weak_ptr::lock() does not order that
-  /// use before the owner's destruction. The mutex does.
+  /// If another thread is destroying the next member, blocks until that thread has called remove(),
+  /// and then continues with the following member. That thread may have just used the list's owner.
+  /// Without the synchronisation in remove(), that use would race with the owner's destruction.
   [[nodiscard]] std::shared_ptr<Member> member_after(const Member* previous) noexcept {
     std::unique_lock guard{mutex_};
     for (;;) {

@@ -34,41 +34,57 @@ namespace net = REDIS_LOCK_ASIO;
 /// Asio service that tracks the pending async_lock() handlers of one execution context. When the
 /// context shuts down, the service cancels their waits and destroys the handlers without calling
 /// them.
+///
+/// The waits must end before a handler's strand shuts down. Otherwise a wait that ends on another
+/// thread would be posted to a strand that is being destroyed. Asio shuts down the newest service
+/// first, and the service of a strand may be newer than this one. So wait_list_of() adds another
+/// WaitService for each kind of strand, with that kind as `Tag`. All WaitServices of a context
+/// share one list, and the first that shuts down ends the waits.
+template <class Tag = void>
 class WaitService final : public net::execution_context::service {
  public:
   static inline net::execution_context::id id;
 
-  /// Creates the service for `context`, with an empty list of waits.
-  explicit WaitService(net::execution_context& context) : service(context) {}
+  /// Creates the service for `context`.
+  explicit WaitService(net::execution_context& context)
+      : service(context),
+        wait_list(std::is_void_v<Tag> ? std::make_shared<WaitList>()
+                                      : net::use_service<WaitService<>>(context).wait_list) {}
 
-  /// Returns the wait list of the executor's context, or null if the executor does not expose a
-  /// context.
-  template <class Executor>
-  [[nodiscard]] static std::shared_ptr<WaitList> wait_list_of(const Executor& executor) {
-    using Context = net::execution::context_as_t<net::execution_context&>;
-    if constexpr (!net::execution::is_executor<Executor>::value) {  // such as io_context::strand
-      return wait_list_in(executor.context());
-    } else if constexpr (net::can_query<const Executor&, Context>::value) {
-      return wait_list_in(net::query(executor, Context{}));
-    } else if constexpr (net::can_query<const Executor&, net::execution::context_t>::value) {
-      return wait_list_in(net::query(executor, net::execution::context));
-    } else {
-      return nullptr;
-    }
-  }
+  const std::shared_ptr<WaitList> wait_list;
 
  private:
-  /// Returns the wait list of `context`. Adds the service to the context on first use.
-  [[nodiscard]] static std::shared_ptr<WaitList> wait_list_in(net::execution_context& context) {
-    return net::use_service<WaitService>(context).wait_list_;
-  }
-
   /// Cancels all waits of the context, and destroys their handlers without calling them. Asio calls
   /// it when the context shuts down.
-  void shutdown() noexcept override { wait_list_->end_all(); }
-
-  const std::shared_ptr<WaitList> wait_list_ = std::make_shared<WaitList>();
+  void shutdown() noexcept override { wait_list->end_all(); }
 };
+
+/// Returns the wait list of `context`, and adds a WaitService if necessary. Asks the context
+/// whether an asio::strand has been created, because an any_io_executor can contain one.
+[[nodiscard]] inline std::shared_ptr<WaitList> wait_list_in(net::execution_context& context) {
+  using StrandService = net::detail::strand_executor_service;
+  return net::has_service<StrandService>(context)
+             ? net::use_service<WaitService<StrandService>>(context).wait_list
+             : net::use_service<WaitService<>>(context).wait_list;
+}
+
+/// Returns the wait list of the executor's context, or null if the executor does not expose a
+/// context.
+template <class Executor>
+[[nodiscard]] std::shared_ptr<WaitList> wait_list_of(const Executor& executor) {
+  using Context = net::execution::context_as_t<net::execution_context&>;
+  if constexpr (!net::execution::is_executor<Executor>::value) {  // such as io_context::strand
+    net::execution_context& context = executor.context();
+    (void)net::use_service<WaitService<Executor>>(context);
+    return wait_list_in(context);
+  } else if constexpr (net::can_query<const Executor&, Context>::value) {
+    return wait_list_in(net::query(executor, Context{}));
+  } else if constexpr (net::can_query<const Executor&, net::execution::context_t>::value) {
+    return wait_list_in(net::query(executor, net::execution::context));
+  } else {
+    return nullptr;
+  }
+}
 
 /// An executor together with a work guard, which keeps the executor's context from running out of
 /// work.
@@ -147,7 +163,7 @@ class CompletionHandler final : public WaitReceiver,
       : WaitReceiver(Kind::event_loop),
         lock_(lock),
         work_guard_(std::in_place, net::get_associated_executor(handler, net::system_executor{})),
-        wait_list_(WaitService::wait_list_of(work_guard_->executor)) {
+        wait_list_(wait_list_of(work_guard_->executor)) {
     const auto allocator = net::get_associated_allocator(handler);
     handler_ = std::allocate_shared<Handler>(allocator, std::move(handler));
   }
