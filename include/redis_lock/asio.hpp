@@ -33,11 +33,16 @@
 ///
 /// **Cancelling** through the associated cancellation slot works until the handler runs. If the
 /// lock was already granted, it is released. If the execution context is destroyed, its waits are
-/// cancelled, and their handlers are not called. With the following executors, the library may use
-/// the context after its destruction, so let the handler run before you destroy the context:
-/// - an executor that exposes no context, such as that of an `any_completion_handler`;
-/// - an `io_context::strand` inside an `asio::executor`;
-/// - an executor of your own that discards posted functions without running them.
+/// cancelled, and their handlers are not called. In four cases, the library may use the context
+/// after its destruction:
+/// - The executor exposes no context, like that of an `any_completion_handler`. Let the handler run
+///   before you destroy the context.
+/// - The executor is an `io_context::strand` inside an `asio::executor`. Bind the handler to the
+///   strand itself.
+/// - An executor of your own discards a posted function while another thread destroys the context.
+///   Keep such functions queued until the context shuts down.
+/// - A wait begins while its context is being destroyed, for example in a handler's destructor. Do
+///   not start waits there.
 ///
 /// **~Lock()** waits while another thread runs a handler that was given the lock. So you can
 /// abandon a future, and destroy it together with its lock, at any moment.

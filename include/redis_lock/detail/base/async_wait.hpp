@@ -20,8 +20,8 @@ namespace redis_lock::detail {
 /// loop of the application. Thread-safe.
 class WaitList : Pinned {
  public:
-  /// A wait that can be registered in a WaitList. If a member can still be registered when it is
-  /// destroyed, its destructor must begin with remove(), because end_all() waits for that call.
+  /// A wait that can be registered in a WaitList. Unless the member has been removed earlier, its
+  /// destructor must begin with remove(), because end_all() waits for that call.
   class Member : Pinned {
    public:
     virtual ~Member() = default;
@@ -69,8 +69,9 @@ class WaitList : Pinned {
   /// member.
   ///
   /// If another thread is destroying the next member, blocks until that thread has called remove(),
-  /// and then continues with the following member. That thread may have just used the list's owner.
-  /// Without the synchronisation in remove(), that use would race with the owner's destruction.
+  /// and then continues with the following member. That thread may have just used the list's owner,
+  /// for example by posting to an event loop. Without the synchronisation in remove(), that use
+  /// would race with the owner's destruction.
   [[nodiscard]] std::shared_ptr<Member> member_after(const Member* previous) noexcept {
     std::unique_lock guard{mutex_};
     for (;;) {

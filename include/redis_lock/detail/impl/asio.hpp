@@ -38,14 +38,16 @@ namespace net = REDIS_LOCK_ASIO;
 /// The waits must end before a handler's strand shuts down. Otherwise a wait that ends on another
 /// thread would be posted to a strand that is being destroyed. Asio shuts down the newest service
 /// first, and the service of a strand may be newer than this one. So wait_list_of() adds another
-/// WaitService for each kind of strand, with that kind as `Tag`. All WaitServices of a context
-/// share one list, and the first that shuts down ends the waits.
+/// WaitService after each service of strands, and that WaitService shuts down before the strands.
+/// `Tag` only makes it a separate type, because a context has one service of each type. All
+/// WaitServices of a context share one list, and the first that shuts down ends the waits.
 template <class Tag = void>
 class WaitService final : public net::execution_context::service {
  public:
   static inline net::execution_context::id id;
 
-  /// Creates the service for `context`.
+  /// Creates the service for `context`. The service without a `Tag` creates the list of waits, and
+  /// the others share that list.
   explicit WaitService(net::execution_context& context)
       : service(context),
         wait_list(std::is_void_v<Tag> ? std::make_shared<WaitList>()
@@ -59,8 +61,9 @@ class WaitService final : public net::execution_context::service {
   void shutdown() noexcept override { wait_list->end_all(); }
 };
 
-/// Returns the wait list of `context`, and adds a WaitService if necessary. Asks the context
-/// whether an asio::strand has been created, because an any_io_executor can contain one.
+/// Returns the wait list of `context`. If the context has the service of asio::strand, ensures that
+/// it also has a newer WaitService. The type of a handler's executor does not show whether that is
+/// needed, because an any_io_executor can contain a strand.
 [[nodiscard]] inline std::shared_ptr<WaitList> wait_list_in(net::execution_context& context) {
   using StrandService = net::detail::strand_executor_service;
   return net::has_service<StrandService>(context)
@@ -142,8 +145,8 @@ class CompletionHandler final : public WaitReceiver,
 
  public:
   /// Starts to wait for `lock`, for the duration `limit` at most. If the wait cannot begin,
-  /// `handler` receives the exception. If the execution context is shutting down, `handler` is
-  /// destroyed without being called.
+  /// `handler` receives the exception. If a WaitService of the execution context has already shut
+  /// down, `handler` is destroyed without being called.
   template <class Limit>
   static void start_wait(L& lock, const Limit& limit, Handler handler) {
     const auto self = std::make_shared<CompletionHandler>(lock, std::move(handler));
