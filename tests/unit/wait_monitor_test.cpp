@@ -17,12 +17,12 @@ using namespace redis_lock::detail;
 
 class RecordingMonitor final : public MonitoredWait {
  public:
-  [[nodiscard]] bool begin(std::string_view id, milliseconds left) noexcept override {
+  [[nodiscard]] bool do_begin(std::string_view id, milliseconds left) noexcept override {
     begun.emplace_back(id, left);
     return is_active = has_thread;
   }
-  void end() noexcept override { is_active = false; }
-  [[nodiscard]] Time may_stay_blocked_until(Time) const noexcept override { return never; }
+  void do_end() noexcept override { is_active = false; }
+  [[nodiscard]] Time do_may_stay_blocked_until(Time) const noexcept override { return never; }
 
   std::vector<std::pair<std::string, milliseconds>> begun;
   bool has_thread = true, is_active = false;

@@ -202,15 +202,16 @@ class InspectableSemaphore : public redis_lock::Semaphore {
   /// Throws Error if Redis refuses to read the key as a sorted set.
   void throw_if_unreadable() {
     namespace detail = redis_lock::detail;
-    auto& client = state().backend().client();
+    auto& transport = state().backend().transport();
     const auto key =
-        detail::routable_keys(client.endpoint(), name(), {}, detail::Keys::Kind::permit).lock;
+        detail::routable_keys(transport.endpoint(), name(), {}, detail::Keys::Kind::permit).lock;
     const auto read = [&](detail::Connection& connection) {
       detail::Commands commands;
       detail::expect_no_error(connection.exchange(commands.add({"ZRANGE", key, "0", "0"})).front());
       return true;
     };
-    (void)client.run_operation("holders", name(), client.default_limits(client.slot_of(key)), read);
+    (void)transport.run_operation("holders", name(),
+                                  transport.default_limits(transport.slot_of(key)), read);
   }
 };
 

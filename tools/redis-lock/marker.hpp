@@ -29,9 +29,9 @@ class InspectableOnce : public redis_lock::detail::Once {
   /// is still unreachable after `retry_for`.
   [[nodiscard]] std::optional<Marker> read_marker(std::chrono::milliseconds retry_for) {
     namespace detail = redis_lock::detail;
-    auto& client = state().backend().client();
+    auto& transport = state().backend().transport();
     const auto key = key_of_value();
-    auto limits = client.default_limits(client.slot_of(key));
+    auto limits = transport.default_limits(transport.slot_of(key));
     limits.retry_for = retry_for;
     const auto read = [&](detail::Connection& connection) -> std::optional<Marker> {
       detail::Commands commands;
@@ -43,7 +43,7 @@ class InspectableOnce : public redis_lock::detail::Once {
       return Marker{std::string{detail::display_id(*id)},
                     left.count() >= 0 ? std::optional{left} : std::nullopt};
     };
-    return client.run_operation("get", name(), limits, read);
+    return transport.run_operation("get", name(), limits, read);
   }
 };
 

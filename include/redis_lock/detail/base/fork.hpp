@@ -107,7 +107,6 @@ class ProcessLocal : ProcessLocalBase {
   /// Returns the state of this process. Thread-safe, but must not be called from a signal handler.
   [[nodiscard]] State& operator*() { return *static_cast<State*>(get()); }
   [[nodiscard]] State* operator->() { return &**this; }
-  using ProcessLocalBase::generation;
   using ProcessLocalBase::is_this_process;
 };
 

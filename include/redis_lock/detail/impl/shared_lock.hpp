@@ -207,7 +207,7 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
 // A callback of the writer may use the reader states, so the writer is closed first. Each reader
 // state then shuts down its own callbacks.
 REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
-  const auto& endpoint = state().backend().client().endpoint();
+  const auto& endpoint = state().backend().transport().endpoint();
   const auto until = detail::after(detail::Time::clock::now(), endpoint.command_timeout);
   state().entry_points().close(state(), detail::ReleaseMode::blocking);
   const bool is_read = readings_.is_this_process() && !readings_->close_all(until);

@@ -85,13 +85,12 @@ class BorrowedConnection final : public Connection {
     return time > time.zero() ? time : otherwise;
   }
 
-  [[nodiscard]] bool send_if_borrowed(const Commands& commands, Time deadline) override {
+  void send_commands(const Commands& commands, Time deadline) override {
     if (std::exchange(has_sent_echo_, true)) {
-      send_bytes(*context_, incoming_, commands.bytes(), deadline);
+      Connection::send_commands(commands, deadline);
     } else {
       send_after_echo(commands, deadline);
     }
-    return true;
   }
 
   /// Returns a unique text for ECHO, which no reply to the owner of a borrowed context will equal.

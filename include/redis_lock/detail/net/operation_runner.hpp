@@ -105,13 +105,13 @@ class OperationRunner final : private Redirector {
   [[nodiscard]] Outages& outages() noexcept { return outages_; }
 
  private:
-  [[nodiscard]] std::optional<Resend> handle_redirects(const Address& asked,
-                                                       const Commands& commands,
-                                                       Replies& replies) override {
+  [[nodiscard]] std::optional<Resend> do_handle_redirects(const Address& asked,
+                                                          const Commands& commands,
+                                                          Replies& replies) override {
     return topology().handle_redirects(asked, commands, replies);
   }
 
-  void send_to_ask_target(const Resend& resend, Replies& replies, milliseconds wait) override {
+  void do_send_to_ask_target(const Resend& resend, Replies& replies, milliseconds wait) override {
     auto target = pool_.take_ask_target(resend.ask_target());
     if (!target)
       target = connector_->wait_until_open(

@@ -1,0 +1,146 @@
+#pragma once
+
+// How a SingleServer acquires and releases over a Client. If the outcome of an attempt or a release
+// is unknown, the id may hold the lock without any caller knowing. So the id is abandoned, and its
+// release is queued.
+
+#include <exception>
+#include <memory>
+#include <optional>
+#include <string_view>
+#include <utility>
+
+#include <redis_lock/detail/base/exit_state.hpp>
+#include <redis_lock/detail/lock/client_state.hpp>
+#include <redis_lock/detail/lock/deferred_unlock.hpp>
+#include <redis_lock/detail/lock/single_server.hpp>
+
+namespace redis_lock::detail {
+
+/// One acquisition over a Client, blocking or asynchronous. It adds the monitor of long waits and
+/// the holder's connection. The caller ends it with finish() or clean_up_after_failure().
+class ClientAcquiring : public SingleServer::Acquiring {
+ public:
+  ClientAcquiring(SingleServer& server, Lease& lease, AcquireArguments<SingleServer>& call)
+      : Acquiring(server, lease, call),
+        monitored_wait_(client_.wait_monitor(), server.probe_target(),
+                        call.awaited_value ? call.awaited_value->key : std::string_view{},
+                        call.deadline, server.uses_min_hold()) {
+    limits.monitored_wait = &monitored_wait_;
+    acquisition.set_monitor(monitored_wait_, client_.contention().find(server.key_hash()));
+  }
+
+  /// Finishes an acquisition that did not throw, and returns the result of apply_result(). `last`
+  /// is the acquisition's connection, or null. It returns to the pool only after the grant is
+  /// counted, so that the pool keeps it for the holder.
+  [[nodiscard]] bool finish(std::optional<Time> lease_end,
+                            std::unique_ptr<Connection> last = nullptr) {
+    auto& pool = client_.runner().pool();
+    if (lease_end) arguments_.reused_state.connection_reservation = pool.count_held_lock();
+    pool.give_back(std::move(last));
+    client_.contention().store(server_.key_hash(), acquisition.contention());
+    if (!lease_end && acquisition.must_wake_next_waiter()) wake_next_waiter();
+    return apply_result(lease_end);
+  }
+  /// Returns whether the wait was aborted because its deadline came early, after the deadline's
+  /// clock was set forward. The resulting Failure is then an ordinary timeout of the wait, and not
+  /// an error.
+  [[nodiscard]] bool has_deadline_passed_early() const noexcept {
+    return monitored_wait_.has_deadline_passed_early();
+  }
+  /// Cleans up after a failed or aborted acquisition. Queues the release of the id if it may hold
+  /// the lock, and passes on a release signal that the attempt may have taken. `last` is the
+  /// attempt's connection, or null if it is closed.
+  void clean_up_after_failure(std::unique_ptr<Connection> last) noexcept {
+    if (acquisition.id_may_hold_lock()) {
+      client_.outbox().send_after_attempt(std::move(last), lease_, lease_.longest_ttl(),
+                                          acquisition.must_wake_next_waiter());
+    } else {
+      client_.runner().pool().give_back(std::move(last));
+      if (acquisition.must_wake_next_waiter()) wake_next_waiter();
+    }
+  }
+
+ private:
+  /// Wakes the next waiter, because this one took a release signal but did not take the lock.
+  void wake_next_waiter() noexcept try {
+    auto& outbox = client_.outbox();
+    const auto make = [&] {
+      return PendingRelease::wake_only(new_shared<const ReleaseTarget>(lease_));
+    };
+    if (!outbox.try_send_now(lease_.keys->lock, make)) outbox.send_later(make());
+  } catch (const std::exception&) {  // out of memory: the next probe wakes a waiter
+  }
+
+  ClientState& client_ = ClientState::of(server_);
+  WaitMonitor::Wait monitored_wait_;
+};
+
+/// Implements SingleServer::acquire().
+inline bool acquire_over_client(SingleServer& server, Lease& lease,
+                                AcquireArguments<SingleServer>& call) {
+  ClientAcquiring acquiring{server, lease, call};
+  std::unique_ptr<Connection> last;
+  acquiring.limits.last_connection = &last;
+  try {
+    const auto lease_end =
+        ClientState::of(server).run_inline(acquiring.limits, acquiring.make_driver());
+    return acquiring.finish(lease_end, std::exchange(last, nullptr));
+  } catch (const Failure&) {
+    acquiring.clean_up_after_failure(std::move(last));
+    if (acquiring.has_deadline_passed_early()) return false;
+    throw;
+  } catch (...) {
+    acquiring.clean_up_after_failure(std::move(last));
+    throw;
+  }
+}
+
+/// Starts a release of `lease` whose result goes to the callbacks later, and returns true. If no
+/// connection is idle and `mode` is `blocking`, returns false instead: the caller must send the
+/// release itself.
+[[nodiscard]] inline bool try_defer_release(SingleServer& server,
+                                            const std::shared_ptr<Lease>& lease, ReleaseMode mode) {
+  auto& client = ClientState::of(server);
+  lease->release_deferred = true;
+  // Another lock object may send its SET before this release has a reply. Redis could run the two
+  // back to back, and so overtake the woken waiter. The mark makes that object yield.
+  if (!lease->is_within_min_hold())
+    lease->pending_release_mark = &client.contention().mark_unconfirmed_release(server.key_hash());
+  auto& outbox = client.outbox();
+  const auto make = [&] { return std::make_unique<BackgroundRelease>(lease); };
+  if (outbox.try_send_now(lease->keys->lock, make)) return true;
+  if (mode == ReleaseMode::background) {
+    outbox.send_later(ReleasePtr{make()});
+    outbox.ensure_sending();
+    return true;
+  }
+  lease->release_deferred = false;
+  if (lease->pending_release_mark) *lease->pending_release_mark = 0;
+  return false;
+}
+
+/// Implements SingleServer::send_release(). A failed release stays queued if it is worth resending.
+inline std::optional<Event::Kind> release_over_client(SingleServer& server,
+                                                      const std::shared_ptr<Lease>& lease,
+                                                      Commands& buffer, ReleaseMode mode) {
+  auto& client = ClientState::of(server);
+  const bool was_lost = !lease->owned();
+  if (lease->is_within_min_hold())
+    client.wait_monitor().wake_first_waiter_at(server.probe_target(), lease->min_hold_until);
+  // A release that is deferred during exit() could be lost: the destructors that send pending
+  // releases may have finished already, or may never run.
+  const bool defers = server.options().deferred_unlock && !ExitState::is_any_thread_exiting();
+  if ((defers || mode == ReleaseMode::background) && !was_lost &&
+      try_defer_release(server, lease, mode))
+    return std::nullopt;
+  if (mode == ReleaseMode::background) {
+    if (!lease->is_loss_confirmed_by_server()) client.abandon(*lease);
+    return Event::Kind::lost;
+  }
+  return server.await_release(*lease, was_lost, [&](const OperationLimits& limits) {
+    return client.release_and_wait(lease, was_lost, limits, buffer);
+  });
+}
+
+}  // namespace redis_lock::detail
