@@ -50,6 +50,22 @@ struct QuorumLockOfEachThread
   QuorumLockOfEachThread() : OfEachThread(quorum_nodes()) {}
 };
 
+/// Converts to a new hiredis connection each time, so that each Lock borrows its own.
+struct NewContext {
+  operator redisContext*() const {
+    static std::mutex mutex;
+    static std::vector<Context> contexts;  // outlive all locks
+    const std::lock_guard guard{mutex};
+    return contexts.emplace_back(connect_hiredis(redis_lock::Endpoint::parse(test_uri()))).get();
+  }
+};
+struct BorrowingLockOfAll : OfAll<redis_lock::Lock> {
+  BorrowingLockOfAll() : OfAll(NewContext{}) {}
+};
+struct BorrowingLockOfEachThread : OfEachThread<redis_lock::Lock, NewContext> {
+  BorrowingLockOfEachThread() : OfEachThread(NewContext{}) {}
+};
+
 /// A Semaphore with one permit is a mutex, too.
 struct PermitOfEachThread : OfEachThread<redis_lock::Semaphore, redis_lock::Client, 1> {
   PermitOfEachThread() : OfEachThread(redis_lock::Client{test_uri()}) {}
@@ -63,10 +79,12 @@ struct FakeLockOfEachThread : OfEachThread<redis_lock::FakeLock, redis_lock::Cli
   TEMPLATE_TEST_CASE(name, "[conformance]", StdMutex, LockOfAll, LockOfAllWithoutRenewal,        \
                      LockOfEachThread, QuorumLockOfAll, QuorumLockOfEachThread, StdSharedMutex,  \
                      SharedLockOfAll, SharedLockOfEachThread, PermitOfEachThread, FakeLockOfAll, \
-                     FakeLockOfEachThread, AwaitedLock, AwaitedQuorumLock)
+                     FakeLockOfEachThread, AwaitedLock, AwaitedQuorumLock, BorrowingLockOfAll,   \
+                     BorrowingLockOfEachThread)
 #define ON_EACH_SHARED_MUTEX(name)                                                        \
   TEMPLATE_TEST_CASE(name, "[conformance]", StdMutex, LockOfAll, LockOfAllWithoutRenewal, \
-                     QuorumLockOfAll, StdSharedMutex, SharedLockOfAll, FakeLockOfAll)
+                     QuorumLockOfAll, StdSharedMutex, SharedLockOfAll, FakeLockOfAll,     \
+                     BorrowingLockOfAll)
 
 ON_EACH_MUTEX("a mutex is neither copied nor moved") {
   using Mutex = typename TestType::Type;
@@ -225,7 +243,10 @@ ON_EACH_SHARED_MUTEX("the next holder sees what was written") {
   in_threads(4, [&](int) {
     for (int round = 0; round < 10; ++round) {
       const std::lock_guard guard{fixture.get()};
-      text = "by " + std::to_string(++entered) + " and long enough to be on the heap";
+      const int seen = entered;
+      stay_inside();
+      entered = seen + 1;
+      text = "by " + std::to_string(entered) + " and long enough to be on the heap";
     }
   });
   CHECK(entered == 40);
@@ -284,7 +305,8 @@ redis_lock::Error error_of_write(const std::function<void()>& write) {
   throw std::logic_error("the write has thrown no Error");
 }
 
-TEMPLATE_TEST_CASE("guarded writes", "[conformance]", GuardedLock, GuardedFakeLock) {
+TEMPLATE_TEST_CASE("guarded writes", "[conformance]", GuardedLock, BorrowingLockOfAll,
+                   GuardedFakeLock) {
   using redis_lock::errc;
   TestType fixture;
   auto& lock = fixture.get();

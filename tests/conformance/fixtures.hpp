@@ -32,14 +32,14 @@
 // Catch2's macros expand to what newer compilers call an extension.
 #pragma GCC diagnostic ignored "-Wpedantic"
 
-/// What the cases of mutexes, shared mutexes and semaphores have in common.
+/// The fixtures that the cases for mutexes, shared mutexes and semaphores share.
 namespace redis_lock_test {
 
 using std::chrono::steady_clock;
 using std::chrono::system_clock;
 
-/// One name, for which each thread has a lock of its own, as the threads of different processes have. `arguments`: of
-/// its constructor, behind the name.
+/// Gives each thread its own lock object for one name, as if each were a separate process. The
+/// lock's constructor gets `arguments` after the name.
 template <class Lock, class Nodes, std::size_t... arguments>
 struct OfEachThread {
   using Type = Lock;
@@ -80,7 +80,7 @@ struct SharedLockOfEachThread : OfEachThread<redis_lock::SharedLock, redis_lock:
   SharedLockOfEachThread() : OfEachThread(redis_lock::Client{test_uri()}) {}
 };
 
-/// A clock that may be set, and says so in a bool that is no constant expression, as [time.clock.req] allows.
+/// A clock whose is_steady is not a constant expression, which [time.clock.req] allows.
 struct SettableClock : std::chrono::system_clock {
   using time_point = std::chrono::time_point<SettableClock>;
   static inline const bool is_steady = system_clock::now() < system_clock::time_point{};
@@ -89,13 +89,13 @@ struct SettableClock : std::chrono::system_clock {
 
 inline constexpr std::chrono::seconds soon{10};
 
-/// What another thread gets.
+/// Runs `function` on another thread, and returns its result.
 template <class Function>
 auto elsewhere(Function&& function) {
   return in_background(std::forward<Function>(function)).get();
 }
 
-/// Has so many threads call `work(i)` at the same time, and waits for their ends.
+/// Calls `work(i)` on `count` threads at the same time, and joins them.
 template <class Work>
 void in_threads(int count, const Work& work) {
   std::vector<std::thread> threads;
@@ -103,7 +103,11 @@ void in_threads(int count, const Work& work) {
   for (auto& thread : threads) thread.join();
 }
 
-/// Counts those inside, and checks that there are never more than `most`.
+/// Keeps the caller in its critical section for long enough that another thread would enter, if the
+/// lock let it. An acquisition needs a round trip, so a stay of nanoseconds never overlaps.
+inline void stay_inside() { std::this_thread::sleep_for(1ms); }
+
+/// Counts the threads in a critical section, and checks that there are never more than `most`.
 class Inside {
  public:
   explicit Inside(int most) : most_(most) {}
@@ -111,6 +115,7 @@ class Inside {
   void enter_and_leave() {
     if (++now_ > most_) ++overlaps_;
     ++entered_;
+    stay_inside();
     --now_;
   }
   [[nodiscard]] int entered() const { return entered_; }
@@ -150,7 +155,7 @@ inline void repeat_until_acquired(const std::function<bool()>& acquires) {
   }
 }
 
-/// Checks that timed calls fail while others hold all there is, and on no clock before their time is over.
+/// Checks that timed calls on a busy lock fail, and not before their deadline on any clock.
 template <class TryFor, class TryUntil>
 void check_never_early(const TryFor& try_for, const TryUntil& try_until) {
   int stalls = 0;

@@ -66,11 +66,13 @@ ON_EACH_READ_MUTEX("a writer excludes readers and other writers") {
       if ((i + round) % 3 == 0) {
         const std::unique_lock guard{fixture.get()};
         if (++writing != 1 || reading != 0) ++overlaps;
+        stay_inside();
         --writing;
       } else {
         const std::shared_lock guard{fixture.get()};
         ++reading;
         if (writing != 0) ++overlaps;
+        stay_inside();
         --reading;
       }
     }

@@ -253,6 +253,7 @@ TEST_P(SoleHolder, IsAloneAmongProcesses) {
       for (int round = 0; round < 20; ++round) {
         user.acquire();
         const auto inside = plain.integer("INCR", "inside");
+        std::this_thread::sleep_for(1ms);  // gives a second holder the time to enter
         plain.integer("DECR", "inside");
         if (user.release() || inside != 1) return 1;
       }

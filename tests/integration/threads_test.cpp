@@ -72,7 +72,9 @@ TEST_F(LocalHandoffs, KeepThreadsApartAndLoseNothing) {
     std::minstd_rand random{static_cast<unsigned>(i + 1)};
     for (int round = 0; round < 5'000; ++round) {
       lock.lock();
-      ++counter;
+      const int seen = counter;
+      if (round % 100 == 0) std::this_thread::sleep_for(1ms);  // a second holder would enter
+      counter = seen + 1;
       std::error_code error;
       lock.unlock(error);
       if (error) ++lost;
