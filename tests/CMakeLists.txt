@@ -45,6 +45,12 @@ if(REDIS_LOCK_TEST_OPTIMISED)
   target_compile_options(redis_lock_compiled PRIVATE -O2)
 endif()
 
+# The presets set this option. It is off by default, because a build with tests can be installed.
+option(REDIS_LOCK_TEST_INVARIANTS "Abort if an internal invariant is broken" OFF)
+if(REDIS_LOCK_TEST_INVARIANTS)
+  target_compile_definitions(redis_lock INTERFACE $<BUILD_INTERFACE:REDIS_LOCK_TEST_INVARIANTS>)
+endif()
+
 # The programs that tests/run.sh builds without an argument: see QUICK below.
 add_custom_target(redis_lock_quick_tests)
 

@@ -59,7 +59,7 @@ build_tests() {
   # Threads get musl's default stack, as on Alpine. zig would otherwise ask for a larger one.
   cmake -B "$folder/project" "${toolchain[@]}" -D CMAKE_EXE_LINKER_FLAGS=-Wl,-z,stack-size=131072 \
     -D REDIS_LOCK_TEST_LINK=redis_lock::compiled -D REDIS_LOCK_EVERY_COMPILER=ON \
-    -D REDIS_LOCK_BUILD_EXAMPLES=OFF
+    -D REDIS_LOCK_BUILD_EXAMPLES=OFF -D REDIS_LOCK_TEST_INVARIANTS=ON
   cmake --build "$folder/project" --target redis_lock_{unit,integration,cxx20}_test
 }
 

@@ -315,5 +315,16 @@ TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
   EXPECT_TRUE(eventually([&] { return (void)pool.maintain(), resent.first() != nullptr; }));
 }
 
+#if defined(REDIS_LOCK_TEST_INVARIANTS) && !defined(_WIN32)
+TEST_F(PoolRules, ATestBuildAbortsIfAConnectionGetsASecondDuty) {
+  Reservations reservations;
+  const auto connection = open_silent();
+  reservations.add_wait(*connection);
+  EXPECT_DEATH((void)reservations.reserve(*connection), "broken invariant");
+  EXPECT_DEATH(reservations.add_wait(*connection), "broken invariant");
+  reservations.forget(*connection);
+}
+#endif
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -28,6 +28,17 @@
 #define REDIS_LOCK_DEFINITION inline
 #endif
 
+/// Aborts if an internal invariant is broken. Only the project's own test builds check.
+#ifdef REDIS_LOCK_TEST_INVARIANTS
+#include <cstdio>
+#include <cstdlib>
+#define REDIS_LOCK_INVARIANT(condition) \
+  ((condition) ? void()                 \
+               : ((void)std::fputs("broken invariant: " #condition "\n", stderr), std::abort()))
+#else
+#define REDIS_LOCK_INVARIANT(condition) void()
+#endif
+
 /// Attributes for clang's thread-safety analysis; empty on other compilers. Function bodies are not
 /// analysed, because the lock that they acquire is in Redis. See
 /// https://clang.llvm.org/docs/ThreadSafetyAnalysis.html

@@ -10,6 +10,7 @@
 #include <utility>
 #include <vector>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
@@ -23,7 +24,10 @@ namespace redis_lock::detail {
 class Reservations : Pinned {
  public:
   void add_hold() noexcept { ++holds_and_waits_; }
-  void remove_hold() noexcept { --holds_and_waits_; }
+  void remove_hold() noexcept {
+    REDIS_LOCK_INVARIANT(are_needed());
+    --holds_and_waits_;
+  }
   /// Returns whether connections must be reserved now, which is so while the Client holds a lock or
   /// has a long wait.
   [[nodiscard]] bool are_needed() const noexcept {
@@ -36,6 +40,7 @@ class Reservations : Pinned {
     if (!are_needed()) return false;
     const std::lock_guard guard{mutex_};
     if (find(connection.server())) return false;
+    REDIS_LOCK_INVARIANT(connection.duty() == Connection::Duty::none);
     reserved_.push_back({&connection, Time::min()});
     connection.set_duty(Connection::Duty::reserved);
     return true;
@@ -72,6 +77,7 @@ class Reservations : Pinned {
   /// are_needed() is true, and losing the server's reserved connection shuts `connection` down.
   void add_wait(Connection& connection) {
     const std::lock_guard guard{mutex_};
+    REDIS_LOCK_INVARIANT(connection.duty() == Connection::Duty::none);
     waits_.push_back(&connection);
     ++holds_and_waits_;
     connection.set_duty(Connection::Duty::waiting);
@@ -85,11 +91,14 @@ class Reservations : Pinned {
     connection.set_duty(Connection::Duty::none);
     std::unique_lock guard{mutex_};
     if (duty == Connection::Duty::waiting) {
+      REDIS_LOCK_INVARIANT(std::count(waits_.begin(), waits_.end(), &connection) == 1);
       waits_.erase(std::find(waits_.begin(), waits_.end(), &connection));
       --holds_and_waits_;
       return;
     }
-    *find(connection.server()) = reserved_.back();
+    auto* const reserved = find(connection.server());
+    REDIS_LOCK_INVARIANT(reserved && reserved->connection == &connection);
+    *reserved = reserved_.back();
     reserved_.pop_back();
     guard.unlock();
     wake_queued();
