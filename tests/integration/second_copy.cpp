@@ -7,7 +7,7 @@
 #include <mutex>
 #include <thread>
 
-#include <redis_lock/leader.hpp>
+#include <redis_lock/redis_lock.hpp>
 
 namespace {
 
@@ -27,13 +27,29 @@ std::error_code run_script(const redis_lock::Client& client, const std::string& 
   return error.code();
 }
 
+std::error_code take_turn(redis_lock::Lock& mutex) try {
+  const std::lock_guard guard{mutex};
+  mutex.extend();
+  return {};
+} catch (const redis_lock::Error& error) {
+  return error.code();
+}
+
+#ifdef __cpp_lib_jthread
+std::stop_token lost_token(redis_lock::Lock& mutex) { return mutex.lost_token(); }
+
 void lead_and_exit(const redis_lock::Client& client, const std::string& name, int status) {
   const redis_lock::Leader leader{client, name,
                                   [status](std::stop_token, std::uint64_t) { std::exit(status); }};
   for (;;) std::this_thread::sleep_for(std::chrono::hours{1});
 }
+#endif
 
 }  // namespace
 
-extern "C" __attribute__((visibility("default")))
-const SecondCopy second_copy{lock, lock_shared, locked, run_script, lead_and_exit};
+extern "C" __attribute__((visibility("default"))) const SecondCopy second_copy{
+    lock,       lock_shared,   locked, run_script, take_turn,
+#ifdef __cpp_lib_jthread
+    lost_token, lead_and_exit,
+#endif
+};

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <redis_lock/lock.hpp>
 #include <redis_lock/shared_lock.hpp>
 #include <string>
 #include <system_error>
@@ -15,6 +16,13 @@ struct SecondCopy {
   /// library catches, or an empty code.
   std::error_code (*run_script)(const redis_lock::Client&, const std::string& name,
                                 const char* script);
+  /// Locks, extends and unlocks. Returns the code of the Error that the library catches, or an
+  /// empty code.
+  std::error_code (*take_turn)(redis_lock::Lock&);
+#ifdef __cpp_lib_jthread
+  /// Returns the lost_token() of a held lock, which starts the threads of its Client.
+  std::stop_token (*lost_token)(redis_lock::Lock&);
   /// Makes a Leader whose function calls exit() with `status`. Never returns.
   void (*lead_and_exit)(const redis_lock::Client&, const std::string& name, int status);
+#endif
 };

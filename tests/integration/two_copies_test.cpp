@@ -74,6 +74,29 @@ TEST_F(TwoCopies, CatchTheErrorsOfALockOnTheClientOfTheOther) {
   EXPECT_EQ(with_second_copy(test), 0);
 }
 
+TEST_F(TwoCopies, ShareALockOverABorrowedConnection) {
+  const auto test = [&](const SecondCopy& other) {
+    const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
+    Lock lock{context.get(), name};
+    if (other.take_turn(lock) || lock.locked()) return 1;
+    ::shutdown(context->fd, SHUT_RDWR);
+    return other.take_turn(lock) == errc::connection_failed ? 0 : 2;
+  };
+  EXPECT_EQ(with_second_copy(test), 0);
+}
+
+TEST_F(TwoCopies, StopTheLostTokenThatTheOtherHasRequested) {
+  const auto test = [&](const SecondCopy& other) {
+    Lock lock{client, name, Options::without_renewal()};
+    lock.lock();
+    const auto lost = other.lost_token(lock);
+    if (lost.stop_requested()) return 1;
+    (void)error_of([&] { lock.extend(100ms); });  // may already find the lease expired
+    return eventually([&] { return lost.stop_requested(); }) ? 0 : 2;
+  };
+  EXPECT_EQ(with_second_copy(test), 0);
+}
+
 TEST_F(TwoCopies, BothNoticeAnExitInTheFunctionOfALeader) {
   /// Gives a thread whose static lock was destroyed the time to abort the process.
   struct SlowToDestroy {
