@@ -9,15 +9,13 @@
 #include <deque>
 #include <functional>
 #include <iostream>
-#include <queue>
-#include <random>
-#include <stdexcept>
 #include <string>
-#include <tuple>
 #include <utility>
 #include <vector>
 
 #include <redis_lock/detail/quorum/quorum_state.hpp>
+
+#include "simulation.hpp"
 
 namespace redis_lock_test {
 
@@ -33,15 +31,8 @@ enum class Regime {
   paused
 };
 
-class QuorumSimulation {
+class QuorumSimulation : public Simulation {
  public:
-  using Time = redis_lock::detail::Time;
-  using Duration = Time::duration;
-  using milliseconds = std::chrono::milliseconds;
-  using microseconds = std::chrono::microseconds;
-  struct Failed : std::runtime_error {
-    using std::runtime_error::runtime_error;
-  };
   /// How it has gone so far.
   struct Figures {
     std::uint64_t steps = 0, faults = 0, turns = 0, losses = 0;
@@ -49,7 +40,9 @@ class QuorumSimulation {
   };
 
   QuorumSimulation(std::uint64_t seed, Regime regime, bool is_traced = false)
-      : random_(seed * 4 + static_cast<unsigned>(regime)), regime_(regime), is_traced_(is_traced) {
+      : Simulation(seed * 4 + static_cast<unsigned>(regime)),
+        regime_(regime),
+        is_traced_(is_traced) {
     nodes_.resize(chance(70) ? 3 : 5);
     for (auto& node : nodes_) node.rate = 1 + static_cast<double>(any(-9, 9)) / 1000;
     lease_ = one_of<milliseconds>(
@@ -83,13 +76,7 @@ class QuorumSimulation {
         nodes_[(first + i) % nodes_.size()].is_up = false;
     }
     if (regime_ == Regime::paused) in(milliseconds{2000}, [this] { pause_one_for_good(); });
-    while (!events_.empty() && now_ < end) {
-      const auto event = events_.top();
-      events_.pop();
-      now_ = event.at;
-      ++steps_;
-      event.run();
-    }
+    run_until(end);
     for (const auto& process : processes_) {
       const bool is_served = !has_one_holder() && !process.polls && !process.is_paused;
       if (is_served && process.turns == process.turns_when_calm) fail("a process starves");
@@ -124,7 +111,6 @@ class QuorumSimulation {
   using ScriptResult = redis_lock::detail::ScriptResult;
   using Kind = Request::Kind;
   using Phase = Leases::Phase;
-  static constexpr auto never = redis_lock::detail::never;
   /// How often one process may get the lock while another one stays in the arbiter's queue. It may
   /// have been ahead in the queue, or have come in the instant of a hand-off.
   static constexpr unsigned most_passes = 2;
@@ -176,42 +162,10 @@ class QuorumSimulation {
         passed_by{};  // how often each process has had the lock while this one was in line
     Duration longest{};
   };
-  struct Event {
-    Time at;
-    std::uint64_t order;
-    std::function<void()> run;
-    bool operator<(const Event& other) const {
-      return std::tie(at, order) > std::tie(other.at, other.order);
-    }
-  };
 
-  [[nodiscard]] std::int64_t any(std::int64_t from, std::int64_t to) {
-    // The distributions of the standard differ between its libraries.
-    return from + static_cast<std::int64_t>(random_() % static_cast<std::uint64_t>(to - from + 1));
-  }
-  [[nodiscard]] std::size_t any_of(std::size_t count) {
-    return static_cast<std::size_t>(any(0, static_cast<std::int64_t>(count) - 1));
-  }
-  template <class T>
-  [[nodiscard]] T one_of(const std::vector<T>& all) {
-    return all[any_of(all.size())];
-  }
-  [[nodiscard]] bool chance(int percent) { return any(1, 100) <= percent; }
-  [[nodiscard]] Duration between(Duration least, Duration most) {
-    return Duration{any(least.count(), most.count())};
-  }
-  void in(Duration time, std::function<void()> run) {
-    events_.push({now_ + time, count_++, std::move(run)});
-  }
-  [[nodiscard]] static double in_ms(Duration time) {
-    return std::chrono::duration<double, std::milli>(time).count();
-  }
   template <class... Words>
   void trace(const Words&... words) const {
     if (is_traced_) ((std::cout << in_ms(now_.time_since_epoch())) << ... << words) << '\n';
-  }
-  [[noreturn]] void fail(const std::string& what) const {
-    throw Failed{what + " at " + std::to_string(in_ms(now_.time_since_epoch())) + " ms"};
   }
   [[nodiscard]] bool has_any_fault() const {
     return regime_ == Regime::wild || regime_ == Regime::amnesia;
@@ -223,9 +177,9 @@ class QuorumSimulation {
   }
   /// Schedules a step of a process. A paused process makes the step when it resumes.
   void schedule(std::size_t p, Time at, std::function<void()> step) {
-    events_.push({at, count_++, [this, p, run = std::move(step)] {
-                    processes_[p].is_paused ? processes_[p].deferred.push_back(run) : run();
-                  }});
+    in(at - now_, [this, p, run = std::move(step)] {
+      processes_[p].is_paused ? processes_[p].deferred.push_back(run) : run();
+    });
   }
 
   void add_process(std::size_t number) {
@@ -312,7 +266,7 @@ class QuorumSimulation {
     to.unanswered.push_back(request);
     to.arrives = std::max(to.arrives + microseconds{1}, now_ + to.way + between({}, to.way / 10));
     const Sent sent{request, p, to.number};
-    events_.push({to.arrives, count_++, [=, this] { arrive(i, sent); }});
+    in(to.arrives - now_, [=, this] { arrive(i, sent); });
     const auto wait = std::min<Duration>(request.blpop_timeout, probe_interval);
     in(wait + 8 * to.way + milliseconds{20}, [=, this] { check_timeout(i, sent); });
     in(wait + milliseconds{2000}, [=, this] {
@@ -784,16 +738,13 @@ class QuorumSimulation {
     in(longest + time_to_join(), [this] { harm_a_minority(); });
   }
 
-  std::mt19937_64 random_;
   const Regime regime_;
   const bool is_traced_;
   const redis_lock::detail::IdSource ids_;
   milliseconds lease_{};
-  Time now_{std::chrono::seconds{1}};
-  std::uint64_t steps_ = 0, count_ = 0, faults_ = 0;
+  std::uint64_t faults_ = 0;
   std::vector<Node> nodes_;
   std::deque<Process> processes_;
-  std::priority_queue<Event> events_;
   Duration slowest_{};
   Time vacant_since_ = never;  // when the latest holder released the lock; never: it is held
   bool is_calm_ = false;

@@ -462,15 +462,8 @@ TEST(QuorumStatesWhileNodesConnect, WaitForANodeThatConnectsRightAfterTheMajorit
   EXPECT_TRUE(leases.rule().counts_toward_majority(leases.nodes()[2].key));
 }
 
-/// Seeds of the simulation: few as a rule, which fail if any part of the rule, or of the order of waiters, is taken out.
-/// REDIS_LOCK_SEEDS sets how many, REDIS_LOCK_FIRST_SEED where they begin.
-class SimulatedQuorum : public ::testing::TestWithParam<Regime> {
- protected:
-  [[nodiscard]] static std::uint64_t setting(const char* name, std::uint64_t usual) {
-    const auto* const text = std::getenv(name);
-    return text ? std::strtoull(text, nullptr, 10) : usual;
-  }
-};
+/// Runs a few seeds, which fail if any part of the majority rule or of the queueing is removed.
+class SimulatedQuorum : public ::testing::TestWithParam<Regime> {};
 std::string name_of_regime(const ::testing::TestParamInfo<Regime>& info) {
   constexpr const char* names[]{"fair", "wild", "amnesia", "minority", "maintenance", "paused"};
   return names[static_cast<int>(info.param)];
@@ -481,9 +474,7 @@ INSTANTIATE_TEST_SUITE_P(, SimulatedQuorum,
                          name_of_regime);
 
 TEST_P(SimulatedQuorum, KeepsItsPromises) {
-  const auto first = setting("REDIS_LOCK_FIRST_SEED", 22);
-  const auto seeds = setting("REDIS_LOCK_SEEDS", GetParam() == Regime::maintenance ? 4 : 7);
-  for (auto seed = first; seed < first + seeds; ++seed) {
+  for (const auto seed : Simulation::seeds(GetParam() == Regime::maintenance ? 4 : 7)) {
     QuorumSimulation simulation{seed, GetParam()};
     try {
       simulation.run(40s);
