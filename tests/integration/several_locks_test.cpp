@@ -221,6 +221,24 @@ TEST_F(SeveralLocks, RetryAnOutageForLongerThanTheyWaitForAHolder) {
   EXPECT_NO_THROW(both.get());
 }
 
+TEST_F(SeveralLocks, OverABorrowedConnectionKeepTheFirstLockAndExtendItsLease) {
+  const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
+  Lock first{context.get(), a, leased_for(15s)}, second{context.get(), b}, rival{client, b};
+  rival.lock();
+  auto both = in_background([&] {
+    const std::scoped_lock guard{first, second};
+    return std::pair{first.id(), first.expires_at()};
+  });
+  EXPECT_TRUE(eventually([&] { return first.owns_lock(); }));
+  const auto first_id = first.id();
+  std::this_thread::sleep_for(2s);  // more than a tenth of the lease
+  const auto released_at = steady_clock::now();
+  rival.unlock();
+  const auto [id, expires_at] = both.get();
+  EXPECT_EQ(id, first_id) << "the caller has started again";
+  EXPECT_GE(expires_at, released_at + 14s);
+}
+
 TEST_F(SeveralLocks, DoNotSpendALeaseOnWaiting) {
   FakeLock first{client, a, leased_for(1s)}, second{client, b}, rival{client, b};
   rival.lock();

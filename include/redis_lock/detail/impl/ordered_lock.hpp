@@ -63,6 +63,7 @@ class OrderedLock {
         class_rank_(class_rank),
         acquire_(&acquire_as<Backend>),
         unlock_(&unlock_as<Backend>),
+        extend_(&extend_as<Backend>),
         throw_if_lost_(&throw_if_lost_as<Backend>),
         throw_if_held_by_caller_(&throw_if_held_by_caller_as<Backend>) {}
 
@@ -86,6 +87,7 @@ class OrderedLock {
   [[nodiscard]] bool acquire(const LockRequest& request) const { return acquire_(lock_, request); }
   /// Calls unlock() on the lock object, which reports any error to on_error instead of throwing.
   void unlock() const noexcept { unlock_(lock_); }
+  void extend() const { extend_(lock_); }
   /// Throws Error if the lock is not held, or if it is lost. Does no I/O.
   void throw_if_lost() const { throw_if_lost_(lock_); }
   /// Throws resource_deadlock_would_occur if the calling thread holds the lock object, and so would
@@ -106,6 +108,10 @@ class OrderedLock {
     static_cast<BasicLock<Backend>*>(lock)->unlock();
   }
   template <class Backend>
+  static void extend_as(void* lock) {
+    static_cast<BasicLock<Backend>*>(lock)->extend();
+  }
+  template <class Backend>
   static void throw_if_lost_as(void* lock) {
     static_cast<BasicLock<Backend>*>(lock)->throw_if_lost();
   }
@@ -121,6 +127,7 @@ class OrderedLock {
   ClassRank class_rank_;
   bool (*acquire_)(void*, const LockRequest&);
   void (*unlock_)(void*) noexcept;
+  void (*extend_)(void*);
   void (*throw_if_lost_)(void*);
   void (*throw_if_held_by_caller_)(void*, const char*);
 };
