@@ -103,7 +103,8 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// checked again at least every second.
   ///
   /// Never returns false before the deadline. It may return a few milliseconds and round trips
-  /// late. If Redis grants the lock after the deadline, the lock is released.
+  /// late, because its last attempt runs at the deadline. If a wait ends with a grant more than a
+  /// round trip plus 0.25 s after the deadline, the lock is released.
   ///
   /// Throws Error. If Redis is unreachable, it throws not much later than the deadline.
   template <class Clock, class Duration>

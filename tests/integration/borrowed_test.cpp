@@ -65,14 +65,8 @@ TEST_F(BorrowedContext, WorksForItsOwnerAfterAWait) {
   EXPECT_TRUE(release.get());
 }
 
-TEST_F(BorrowedContext, KeepsItsPositionOnceOvertakenEvenWithANewLockObject) {
-  redis.command("SET", key, "first", "PX", "60000");
-  auto overtaking = in_background([&] {
-    return are_waiting(1) && redis.string("SET", key, "somebody", "PX", "60000") == "OK";
-  });
-  EXPECT_FALSE(Lock(context.get(), name).try_lock_for(2s));
-  ASSERT_TRUE(overtaking.get());
-
+TEST_F(BorrowedContext, KeepsItsPositionInAShortTimedWait) {
+  held_by_somebody();
   Lock earlier{context.get(), name, leased_for(3s)};  // would otherwise queue again every second
   auto turn = in_background([&] { return earlier.try_lock_for(10s); });
   ASSERT_TRUE(are_waiting(1));

@@ -109,6 +109,15 @@ TEST(TimedQuorumWait, NudgesItsNodeAtTheDeadline) {
   }));
 }
 
+using TimedWait = OnRedis;
+TEST_F(TimedWait, GetsALockThatWasDeletedWithoutASignal) {
+  Lock lock{client, name};
+  held_by_somebody();
+  auto deleted = in_background([&] { return are_waiting(1) && redis.integer("DEL", key) == 1; });
+  EXPECT_TRUE(lock.try_lock_for(2s));  // ends before the first probe
+  EXPECT_TRUE(deleted.get());
+}
+
 TEST_P(Holder, ThatAcquiresAgainGetsADeadlockError) {
   auto user = make_user();
   const auto deadlock = std::errc::resource_deadlock_would_occur;

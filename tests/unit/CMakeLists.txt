@@ -22,6 +22,7 @@ set(sources
   lease_end_test.cpp
   loop_test.cpp
   node_health_test.cpp
+  queue_test.cpp
   quorum_state_test.cpp
   protocol_test.cpp
   random_id_test.cpp

@@ -142,6 +142,15 @@ TEST_F(LateGrant, AfterTheDeadlineOfTheCallerIsReleased) {
   EXPECT_TRUE(redis.has_signal());
 }
 
+TEST_F(LateGrant, OfTheLastAttemptCountsHoweverDistantTheServerIs) {
+  redis.there = redis.back = 300ms;
+  redis.blocks_longer = 100ms;
+  redis.hold("somebody", 1min);
+  redis.in(1s, [&] { (void)redis.run({"DEL", "lock:n"}); });
+  EXPECT_TRUE(acquire(30s, start + 2s));
+  EXPECT_EQ(now(), 2700);
+}
+
 TEST_F(LateGrant, OfTheFirstAttemptCountsDespiteTheDeadline) {
   redis.delay_next_reply = 500ms;
   EXPECT_EQ(ms(acquire(30s, start + 200ms)), 30'000);

@@ -87,27 +87,25 @@ class OvertakenWaiter : public OneWaiter {
   std::optional<Time> wait_for(milliseconds patience, milliseconds expire = 30s) {
     redis.exchanges.clear();
     auto waiter = acquisition(expire, FakeClock::time + patience);
-    waiter.block_longer_if_overtaken(contention);
-    const auto lease_end = waiter.run(redis);
-    contention = waiter.contention();
-    return lease_end;
+    waiter.block_longer_if_overtaken();
+    return waiter.run(redis);
   }
 
   std::string next_holder = "second";
   milliseconds next_lease = 1h;
-  redis_lock::detail::Contention contention;
 };
 
 TEST_F(OvertakenWaiter, KeepsShortBlpopsIfTheHolderOnlyRenews) {
   next_holder = "first";
-  EXPECT_FALSE(wait_for(9s));
-  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "3.000", "3.000"));
+  EXPECT_FALSE(wait_for(13s));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "3.000", "3.000", "3.000", "1.000"));
 }
 
 TEST_F(OvertakenWaiter, BlocksLongerEachTimeButKeepsItsDeadline) {
-  redis.in(50s, [&] { redis.hold("third", 1h); });
-  EXPECT_FALSE(wait_for(130s));
-  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "30.005", "30.005", "63.015", "3.975"));
+  redis.in(20s, [&] { redis.hold("during the long BLPOP", 1h); });
+  redis.in(35s, [&] { redis.hold("during the short BLPOP", 1h); });
+  EXPECT_FALSE(wait_for(110s));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "30.005", "3.000", "72.015", "1.980"));
 }
 
 TEST_F(OvertakenWaiter, GetsTheLockOfACrashedHolderWhenItsLeaseEnds) {
@@ -131,33 +129,22 @@ TEST_F(OvertakenWaiter, KeepsAGrantAfterAFirstBlpopThatOutlastedItsLease) {
   EXPECT_EQ(redis.count(release_script), 0U);
 }
 
-TEST_F(OvertakenWaiter, DoesNotMistakeAClaimForTheHoldersLease) {
-  contention.was_overtaken = true;
-  redis.hold("first", 4500ms);
-  redis.in(1ms, [&] { redis.hold("first", 30s); });
-  EXPECT_FALSE(wait_for(10s));
-  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("0.050", "9.950"));
+TEST_F(OvertakenWaiter, BlocksBeyondAShortLease) {
+  next_lease = 5s;
+  EXPECT_TRUE(wait_for(1min));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "6.005"));
 }
 
-TEST_F(OvertakenWaiter, DoesNotPollBesideLeasesThatAreAsShortAsAClaim) {
-  redis.in(32s, [&] { redis.hold("third", 5300ms); });  // has 4.3 s left after the long BLPOP
-  EXPECT_TRUE(wait_for(1min));
-  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "30.005", "4.300"));
-}
-
-TEST_F(OvertakenWaiter, IsRememberedUntilAWaitIsShort) {
-  redis.in(10s, [&] { redis.free(); });
-  EXPECT_TRUE(wait_for(1min));
-  EXPECT_TRUE(contention.was_overtaken);
-  redis.hold_for(2s);
-  EXPECT_TRUE(wait_for(1min));
-  EXPECT_FALSE(contention.was_overtaken);
+TEST_F(OvertakenWaiter, BlocksOnceInAShortTimedWaitAndStillGetsItsLease) {
+  redis.in(9s, [&] { redis.free(); });
+  EXPECT_EQ(ms(wait_for(12s)), 39'000);
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("12.000"));
 }
 
 TEST_F(OvertakenWaiter, StillNoticesACancellationWithinASecond) {
   redis.notices_cancellation_late = true;
   redis.cancelled_at = start + 5500ms;
-  EXPECT_FALSE(wait_for(1min));
+  EXPECT_FALSE(wait_for(12s));
   EXPECT_EQ(now(), 6000);
 }
 
