@@ -61,9 +61,8 @@ class Leases : OneLock {
       if (!fault.span.meets(at_risk) || !fault.concerns(name)) continue;
       if (fault.process != 0 && fault.process != hold.acquisition->process) missing += minority;
       if (!bounds.hits_a_node(fault)) continue;
-      const bool stops_renewals = !fault.kind->has(FaultKind::spares_renewals);
-      if (stops_renewals || fault.kind->has(FaultKind::refuses)) ++missing;
-      has_node_failed = has_node_failed || stops_renewals;
+      ++missing;
+      has_node_failed = has_node_failed || !fault.kind->has(FaultKind::spares_renewals);
     }
     return has_node_failed && missing > minority;
   }

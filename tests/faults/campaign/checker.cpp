@@ -118,6 +118,14 @@ void check_locks(const Timeline& timeline, const Bounds& bounds, Report& report)
   }
 }
 
+void count_faults(const std::vector<Fault>& faults, Report& report) {
+  for (const auto& fault : faults) {
+    ++report.figures["fault " + std::string{fault.kind->name}];
+    if (!fault.kind->has(FaultKind::observed)) ++report.figures["faults"];
+    if (fault.kind->has(FaultKind::frees)) ++report.figures["faults that free locks"];
+  }
+}
+
 /// Reports the workers that crashed, or that did not finish when the run ended.
 void check_ends(const Timeline& timeline, Report& report) {
   for (const auto& [process, record] : timeline.ended) {
@@ -161,7 +169,7 @@ const Spans& FaultTimes::outages_of(int process) const {
 }
 
 const Spans& FaultTimes::lost_replies_of(int process) const {
-  return hindrances_of(process, bounds_.settle(), FaultKind::refuses | FaultKind::spares_renewals);
+  return hindrances_of(process, bounds_.settle(), FaultKind::refuses);
 }
 
 Spans FaultTimes::blockages_of(int process, milliseconds recovery) const {
@@ -225,11 +233,8 @@ Report check(const std::vector<Record>& records, const Bounds& bounds) {
     if (!operation.returned && timeline.end_of(operation.process) == Time::max())
       report.complete_until = std::min(report.complete_until, operation.span.begin);
   }
-  for (const auto& fault : timeline.faults) {
-    ++report.figures["fault " + std::string{fault.kind->name}];
-    if (!fault.kind->has(FaultKind::observed)) ++report.figures["faults"];
-    if (fault.kind->has(FaultKind::frees)) ++report.figures["faults that free locks"];
-  }
+  count_faults(timeline.faults, report);
+  count_faults(timeline.harmless_faults, report);
   check_ends(timeline, report);
   check_exclusion(timeline, bounds, report);
   check_tokens(timeline, report);

@@ -106,7 +106,7 @@ struct Report {
 /// Returns a text such as "1.500000 s".
 [[nodiscard]] std::string in_seconds(nanoseconds time);
 
-/// The times of the faults that concern one family of locks.
+/// The times of the faults that concern one family of locks, without the harmless faults.
 class FaultTimes {
  public:
   FaultTimes(const Timeline& timeline, const std::string& family, const Bounds& bounds);

@@ -144,7 +144,7 @@ INSTANTIATE_TEST_SUITE_P(
          "2 calls 50-30000 what=try_lock_for outcome=busy; surveys 1000-11000; "
          "surveys 12000-12000 taken=b,a; surveys 13000-20000; surveys 24000-29000 => nothing"},
         {"StuckWaiterIsNotHiddenByALongerSpanThatAFaultExcuses",
-         "1 holds 0-100 lease=300000; script-flush 90-91; 2 calls 50-40000 what=try_lock_for "
+         "1 holds 0-100 lease=300000; client-kill 90-91; 2 calls 50-40000 what=try_lock_for "
          "outcome=busy; "
          "surveys 5000-18000; surveys 19000-19000 taken=a; surveys 20000-39000; server-stop "
          "24000-34000 => stuck waiter"},
@@ -350,7 +350,7 @@ INSTANTIATE_TEST_SUITE_P(
          "1 holds 0-10; 2 calls 5000-5500 what=try_lock_for outcome=busy => false busy"},
         {"BusyIsExcusedByAFaultOnlyOnAQuorum",
          "2 calls 5000-5010 what=try_lock outcome=busy; "
-         "client-kill|script-flush 4000-4001 => false busy; quorum => nothing"},
+         "client-kill 4000-4001 => false busy; quorum => nothing"},
         {"BusyIsTrueWhileAnotherCallerIsAcquiring",
          "1..2 calls 5000-5010 what=try_lock outcome=busy => nothing"},
         {"BusyIsFalseWhileAPermitIsFree",
@@ -493,6 +493,24 @@ INSTANTIATE_TEST_SUITE_P(
         {"ErrorAboutAMissingMasterIsExplainedByTheFailoverOfAnotherMaster",
          "1 unlocks 0-10 outcome=no-master; promotion 5-20 of=b => nothing"}}),
     [](const auto& one) { return std::string{one.param.name}; });
+
+TEST(CheckerOfHarmlessFaults, AcceptsThemAsAnExcuseInNoRule) {
+  const auto expect_no_excuse = [](const std::string& story, const std::string& time,
+                                   const std::string& violation) {
+    tell(story + "; script-flush|replica-stop|replica-kill|sentinel-stop|client-clock " + time +
+         " => " + violation + ", faults=1; server-stop " + time + " => nothing");
+  };
+  expect_no_excuse("1 holds 0-10000 lease=20000; 2 acquires 50-12900", "100-101", "lost wakeup");
+  expect_no_excuse(
+      "1 acquires 0-1 lease=300000; 2 calls 50-20000 what=try_lock_for outcome=busy; "
+      "surveys 1000-13000",
+      "2000-2001", "stuck waiter");
+  expect_no_excuse("quorum; 1 calls 500-510 what=try_lock outcome=busy", "0-1", "false busy");
+  expect_no_excuse("1 holds 0-100 lease=300000; 1 seen 1-3000", "50-51", "left behind");
+  expect_no_excuse("1 calls 1-9000 what=try_lock outcome=timed_out", "5-1005", "hang");
+  expect_no_excuse("1 uses 10 count=9; 2 holds 0-5000", "0-1", "leak");
+  expect_no_excuse("1 unlocks 0-10 outcome=no-master", "5-6", "unexpected error");
+}
 
 // Two workers take turns with the timing of the lock "slow". After some releases, the waiter sleeps
 // until a probe wakes it.

@@ -7,8 +7,8 @@
 
 namespace redis_lock_test::campaign {
 
-/// A kind of fault, with the effects for which the checker must allow. Unless it is transparent, a
-/// fault also excuses delays while it lasts, and for Bounds::settle() afterwards.
+/// A kind of fault, with the effects for which the checker must allow. Unless it is harmless, a
+/// fault also excuses late wake-ups while it lasts, and for Bounds::settle() afterwards.
 struct FaultKind {
   enum Effect : unsigned {
     /// Redis may free a lock before its lease has expired, which excuses two holders.
@@ -30,7 +30,9 @@ struct FaultKind {
     /// New connections fail, and open connections keep working.
     limits_connections = 1U << 8,
     /// Keys expire late, by at most the duration of the fault.
-    delays_expiry = 1U << 9
+    delays_expiry = 1U << 9,
+    /// The library must work as if nothing had happened, so the fault is no excuse in any rule.
+    harmless = 1U << 10
   };
 
   std::string_view name;
@@ -41,17 +43,17 @@ struct FaultKind {
 
 inline constexpr std::array fault_kinds{
     // Faults of a worker process.
-    FaultKind{"holder-stop"},   // SIGSTOP, usually for longer than the lease
-    FaultKind{"waiter-stop"},   // SIGSTOP, usually until after the waiter's turn has come
-    FaultKind{"holder-kill"},   // SIGKILL
-    FaultKind{"waiter-kill"},   // SIGKILL
-    FaultKind{"client-clock"},  // the wall clocks of some workers jump by up to a day
+    FaultKind{"holder-stop"},  // SIGSTOP, usually for longer than the lease
+    FaultKind{"waiter-stop"},  // SIGSTOP, usually until after the waiter's turn has come
+    FaultKind{"holder-kill"},  // SIGKILL
+    FaultKind{"waiter-kill"},  // SIGKILL
+    FaultKind{"client-clock", FaultKind::harmless},  // the wall clocks of some workers jump
     FaultKind{"descriptor-limit", FaultKind::limits_connections},  // a low `ulimit -n`
 
     // Faults of any server.
-    FaultKind{"client-kill"},                               // CLIENT KILL of one connection
-    FaultKind{"script-flush", FaultKind::spares_renewals},  // SCRIPT FLUSH
-    FaultKind{"disk-full", FaultKind::refuses},             // MISCONF
+    FaultKind{"client-kill"},                        // CLIENT KILL of one connection
+    FaultKind{"script-flush", FaultKind::harmless},  // SCRIPT FLUSH
+    FaultKind{"disk-full", FaultKind::refuses},      // MISCONF
     FaultKind{"memory-full", FaultKind::refuses | FaultKind::spares_renewals},  // OOM
     FaultKind{"replicas-missing", FaultKind::refuses},                          // NOREPLICAS
 
@@ -80,11 +82,10 @@ inline constexpr std::array fault_kinds{
     // Faults of servers with replicas.
     FaultKind{"master-kill"},  // SIGKILL, and a restart without the data, as a replica
     FaultKind{"master-stop"},  // SIGSTOP, which may or may not last until a failover
-    FaultKind{"replica-kill",
-              FaultKind::spares_renewals},  // SIGKILL, and a restart without the data
-    FaultKind{"replica-stop", FaultKind::spares_renewals},  // SIGSTOP
+    FaultKind{"replica-kill", FaultKind::harmless},  // SIGKILL, and a restart without the data
+    FaultKind{"replica-stop", FaultKind::harmless},  // SIGSTOP
     FaultKind{"replacement"},  // a replica is replaced by one at a new address
-    FaultKind{"sentinel-stop", FaultKind::spares_renewals},  // SIGSTOP of one sentinel
+    FaultKind{"sentinel-stop", FaultKind::harmless},  // SIGSTOP of one sentinel
     FaultKind{"manual-failover"},  // SENTINEL FAILOVER, CLUSTER FAILOVER or REPLICAOF NO ONE
 
     // Faults of a cluster.

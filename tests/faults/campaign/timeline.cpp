@@ -103,6 +103,11 @@ void Timeline::read_faults(const std::vector<Record>& records) {
       faults[found->second].span.end = record.at;
     }
   }
+  const auto harmless = std::partition(faults.begin(), faults.end(), [](const Fault& fault) {
+    return !fault.kind->has(FaultKind::harmless);
+  });
+  harmless_faults.assign(harmless, faults.end());
+  faults.erase(harmless, faults.end());
   std::sort(faults.begin(), faults.end(),
             [](const Fault& a, const Fault& b) { return a.span.begin < b.span.begin; });
 }
