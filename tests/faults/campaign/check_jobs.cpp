@@ -21,7 +21,10 @@ bool may_have_expired(const OneLock& one, const Operation& call, Time time) {
   // A lease is renewed after a third of its time, so faults that last for the other two thirds can
   // cost the lock. A half leaves time for reconnecting.
   const Span before{call.span.begin, std::min(call.span.end, time)};
-  return !call.succeeded() &&
+  // Faults before the first renewal is due cannot have cost the lock.
+  const Span overdue{call.span.begin + one.lock.lease / 3, time};
+  const auto stopped = one.times.renewal_failures_of(call.process, one.bounds.reconnect());
+  return !call.succeeded() && stopped.shared_with(overdue) >= one.lock.lease / 2 &&
          one.times.renewal_failures_of(call.process).shared_with(before) >= one.lock.lease / 2;
 }
 

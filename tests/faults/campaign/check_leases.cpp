@@ -83,8 +83,10 @@ class Leases : OneLock {
     // A renewal is due when two thirds of the lease are left. On a busy machine, both the renewal
     // and its reply may be late, and a very short lease then expires without a fault.
     const auto tolerated = lease * 2 / 3 - 2 * bounds.latency;
-    const auto stopped = times.renewal_failures_of(call.process, bounds.reconnect());
-    if (stopped.shared_with(unconfirmed) >= tolerated || times.frees.meets(unconfirmed)) {
+    const Span overdue{unconfirmed.begin + lease / 3, unconfirmed.end};
+    const auto stopped =
+        times.renewal_failures_of(call.process, bounds.reconnect()).shared_with(overdue);
+    if (stopped >= tolerated || times.frees.meets(unconfirmed)) {
       ++report.figures["losses of renewed locks excused"];
       return;
     }
@@ -92,7 +94,7 @@ class Leases : OneLock {
         {Violation::not_renewed, call.span.end,
          describe(timeline, call) +
              " found the lock lost, although faults stopped renewals for only " +
-             in_seconds(stopped.shared_with(unconfirmed))});
+             in_seconds(stopped)});
   }
 
   /// Compares each confirmed extend() with what expires_at() returns until the next extend().

@@ -128,8 +128,10 @@ INSTANTIATE_TEST_SUITE_P(
          "1 runs 0-100; server-stop 300-6000; "
          "2 runs 200-7000 job=6500 outcome=timed_out => second run"},
         {"SecondRunIsNotExcusedByAFaultThatSparesRenewals",
-         "memory-full 50-6000; 1 runs 0-6100 outcome=refused; 2 runs 6200-6300 => second run; "
-         "maxclients 50-6000 => second run; disk-full 50-6000 => nothing"},
+         "memory-full 50-10000; 1 runs 0-6100 outcome=refused; 2 runs 10200-10300 => second run; "
+         "maxclients 50-10000 => second run; disk-full 50-10000 => nothing"},
+        {"SecondRunIsNotExcusedByAFaultBeforeTheRenewalIsDue",
+         "disk-full 50-6000; 1 runs 0-6100 outcome=refused; 2 runs 10200-10300 => second run"},
         {"SecondRunIsExcusedByALossOfData",
          "1 runs 1000-1100; 2 runs 1400-1500; flush-all 0-10 => second run; "
          "flush-all|server-empty|promotion 1200-1210 => nothing"},
@@ -283,7 +285,12 @@ INSTANTIATE_TEST_SUITE_P(
          "1 unlocks 7000-7010 outcome=lease_lost => not renewed; client-kill 10-20 => nothing"},
         {"LossIsNotExcusedByABriefFault",
          "1 acquires 0-10 lease=9000; 1 unlocks 9500-9510 outcome=lease_lost; "
-         "server-stop 3000-7500 => not renewed; server-stop 7500-7600 => nothing"},
+         "server-stop 3000-7500 => not renewed; server-stop 7500-7610 => nothing"},
+        {"LossIsNotExcusedByAFaultBeforeTheRenewalIsDue",
+         "1 acquires 0-10 lease=9000; 1 unlocks 9500-9510 outcome=lease_lost; "
+         "server-stop 20-7609 => not renewed; server-stop 7609-7610 => nothing"},
+        {"LossOfAJobsLockIsNotExcusedByAFaultBeforeTheRenewalIsDue",
+         "1 runs 0-10500 outcome=lease_lost; server-stop 10-7000 => not renewed"},
         {"LossOfAJobsLockIsNotExcusedByABriefFault",
          "1 runs 0-10500 job=9000 outcome=lease_lost; client-kill 3000-3001 => not renewed"},
         {"LossOfAJobsLockIsNotExcusedByAFaultLongBeforeTheJob",
