@@ -78,7 +78,8 @@ redis_lock_campaign_with_edited_scripts(faulty_campaign_no_signal no_signal
 if(run_campaign)
   add_test(NAME campaign.short COMMAND redis_lock_campaign --seconds 60 --seed 1)
   # The run mostly sleeps. Its high COST makes CTest start it first, so that it overlaps with the other tests.
-  set_tests_properties(campaign.short PROPERTIES LABELS campaign TIMEOUT 300 COST 1000)
+  set_tests_properties(campaign.short PROPERTIES
+    LABELS campaign TIMEOUT 300 COST 1000 SKIP_RETURN_CODE 77)
   add_test(NAME campaign.finds_faulty_protocol COMMAND redis_lock_faulty_campaign --seconds 5 --seed 1)
   set_tests_properties(campaign.finds_faulty_protocol PROPERTIES LABELS campaign TIMEOUT 120)
   foreach(mistake no_signal no_renewal)
@@ -92,6 +93,6 @@ if(run_campaign)
       COMMAND redis_lock_campaign --servers ${servers} --seconds 25 --seed 1)
     # Each of these runs starts up to ten servers, so RESOURCE_LOCK lets only one run at a time.
     set_tests_properties(campaign.${servers} PROPERTIES
-      LABELS campaign TIMEOUT 300 COST 900 RESOURCE_LOCK many_servers)
+      LABELS campaign TIMEOUT 300 COST 900 RESOURCE_LOCK many_servers SKIP_RETURN_CODE 77)
   endforeach()
 endif()

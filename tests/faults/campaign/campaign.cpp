@@ -14,8 +14,9 @@
 //   --check FOLDER    checks a kept history, and runs nothing; give --servers and --delay again
 //
 // Exits with 0 if there is no violation, with 1 if there is one, and with 2 if the run has failed.
-// The programs faulty_campaign, faulty_campaign_no_signal and faulty_campaign_no_renewal each have a
-// deliberate Mistake, and exit with 0 if the checker finds it.
+// Exits with 77, which CTest reports as skipped, if faults and stalls have left no wait to judge.
+// The programs faulty_campaign, faulty_campaign_no_signal and faulty_campaign_no_renewal each have
+// a deliberate Mistake, and exit with 0 if the checker finds it.
 
 #include <atomic>
 #include <csignal>
@@ -226,6 +227,9 @@ bool run(const Arguments& arguments, const Setup& setup, const std::string& fold
   } else {
     nemesis.inject_until(
         end, [&] { return interim.poll(); }, interrupted);
+    // The faults of a short run may leave no calm time, in which alone wake-ups can be judged.
+    if (mistake() == Mistake::none && !interim.has_found())
+      nemesis.stay_calm_for(bounds.settle() + 3 * bounds.idle, interrupted);
   }
   if (interrupted) throw std::runtime_error("interrupted");
   fleet.finish([&] { nemesis.watch(); });
@@ -259,14 +263,14 @@ bool has_extra_holders(const Report& report) {
          overlaps_of(Kind::lock) == 0;
 }
 
-bool is_as_expected(const Report& report) {
-  if (mistake() == Mistake::none) return report.findings.empty();
+bool reveals_mistake(const Report& report) {
   if (mistake() == Mistake::extra_holders) return has_extra_holders(report);
   return decisive_finding(report) != nullptr;
 }
 
-/// Checks the history in `folder`, prints the report, and returns whether it is as expected.
-bool is_clean(const std::string& folder, const Arguments& arguments) {
+/// Checks the history in `folder`, and prints the report. A program with a Mistake passes if the
+/// report reveals that Mistake.
+Verdict judge(const std::string& folder, const Arguments& arguments) {
   const auto history = read_history(folder);
   const auto report = check(history.records, bounds_for(arguments));
   print(report, history.cut_lines);
@@ -278,11 +282,15 @@ bool is_clean(const std::string& folder, const Arguments& arguments) {
       throw std::runtime_error("the run has no " + figure);
   }
   std::cout << report.findings.size() << " violations\n";
-  return is_as_expected(report);
+  if (mistake() != Mistake::none)
+    return reveals_mistake(report) ? Verdict::passed : Verdict::failed;
+  if (report.verdict() == Verdict::inconclusive)
+    std::cout << "SKIPPED: faults and stalls of the machine have left no wait to judge\n";
+  return report.verdict();
 }
 
-/// Runs the campaign, and returns whether its report is as expected.
-bool campaign(const Arguments& arguments) {
+/// Runs the campaign, and judges its history.
+Verdict campaign(const Arguments& arguments) {
   auto servers = arguments.servers;
   std::optional<DelayedNetwork> distance;
   if (arguments.round_trip > 0ms) {
@@ -303,13 +311,13 @@ bool campaign(const Arguments& arguments) {
   std::error_code ignored;
   try {
     const bool was_cut_short = run(arguments, setup, folder);
-    if (is_clean(folder, arguments)) {
+    if (const auto verdict = judge(folder, arguments); verdict != Verdict::failed) {
       if (was_cut_short && mistake() == Mistake::none)
         throw std::runtime_error(
             "the run has ended early, at a finding that the complete history in " + folder +
             " excuses");
       if (arguments.keep.empty()) std::filesystem::remove_all(folder, ignored);
-      return true;
+      return verdict;
     }
   } catch (const std::exception&) {
     if (interrupted && arguments.keep.empty()) std::filesystem::remove_all(folder, ignored);
@@ -319,7 +327,7 @@ bool campaign(const Arguments& arguments) {
             << "\nTo repeat the run: --servers " << servers << " --seconds "
             << arguments.time.count() << " --load " << arguments.load << " --seed "
             << arguments.seed << '\n';
-  return false;
+  return Verdict::failed;
 }
 
 }  // namespace
@@ -334,9 +342,10 @@ int main(int argc, char** argv) {
     std::signal(SIGTERM, [](int) { interrupted = true; });
     std::signal(SIGPIPE, SIG_IGN);
     const auto arguments = read(argc, argv);
-    const bool good =
-        arguments.check.empty() ? campaign(arguments) : is_clean(arguments.check, arguments);
-    return good ? 0 : 1;
+    const auto verdict =
+        arguments.check.empty() ? campaign(arguments) : judge(arguments.check, arguments);
+    if (verdict == Verdict::inconclusive) return 77;
+    return verdict == Verdict::passed ? 0 : 1;
   } catch (const std::exception& error) {
     std::cerr << "campaign: " << error.what() << '\n';
     return 2;

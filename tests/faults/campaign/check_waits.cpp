@@ -24,6 +24,7 @@ class Waits : OneLock {
     }
     check_stuck_waiters();
     check_hangs();
+    count_judged_waits();
   }
 
  private:
@@ -175,6 +176,20 @@ class Waits : OneLock {
       report.findings.push_back({Violation::lost_wakeup, blocked.end,
                                  describe(timeline, *operation) + ": the lock was available for " +
                                      in_seconds(idle.length())});
+    }
+  }
+
+  /// Counts the waits for an exclusive lock that were woken by a release, and that no fault would
+  /// have excused for sleeping another Bounds::idle.
+  void count_judged_waits() const {
+    auto& count = report.figures["waits judged"];
+    for (std::size_t i = 1; i < lock.holds.size(); ++i) {
+      const auto& wait = *lock.holds[i]->acquisition;
+      const auto* const unlock = lock.holds[i - 1]->unlock;
+      const bool was_woken = unlock && unlock->succeeded() && wait.span.begin < unlock->span.begin;
+      if (wait.waits() && wait.permits == 1 && was_woken &&
+          !times.disturbances.meets({wait.span.begin, wait.span.end + bounds.idle}))
+        ++count;
     }
   }
 

@@ -84,6 +84,12 @@ struct Bounds {
   }
 };
 
+enum class Verdict {
+  passed,
+  failed,
+  inconclusive  ///< There is no violation, but no lost wake-up could have been found either.
+};
+
 struct Report {
   std::map<std::string, std::size_t> figures;  ///< Statistics, by their labels.
   std::vector<Finding> findings;               ///< Sorted by their times.
@@ -95,6 +101,10 @@ struct Report {
   [[nodiscard]] std::size_t figure(const std::string& name) const {
     const auto found = figures.find(name);
     return found == figures.end() ? 0 : found->second;
+  }
+  [[nodiscard]] Verdict verdict() const {
+    if (!findings.empty()) return Verdict::failed;
+    return figure("waits judged") > 0 ? Verdict::passed : Verdict::inconclusive;
   }
 };
 

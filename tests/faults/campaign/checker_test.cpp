@@ -519,6 +519,27 @@ TEST(CheckerOfHarmlessFaults, AcceptsThemAsAnExcuseInNoRule) {
   expect_no_excuse("1 unlocks 0-10 outcome=no-master", "5-6", "unexpected error");
 }
 
+Verdict verdict_of(const std::string& text) {
+  Story story;
+  for (const auto& step : split(text, "; ")) story.tell(Step{step});
+  return story.report().verdict();
+}
+
+TEST(CheckerVerdict, IsInconclusiveIfAStallHidesALostWakeup) {
+  const std::string story = "1 holds 0-100; 2 acquires 50-2900; 2 unlocks 2910-2920";
+  EXPECT_EQ(verdict_of(story), Verdict::failed);
+  EXPECT_EQ(verdict_of(story + "; machine-stall 0-3000"), Verdict::inconclusive);
+}
+
+TEST(CheckerVerdict, IsPassedOnlyIfAWaiterWasWokenInCalmTime) {
+  const std::string story = "1 holds 0-9000 lease=10000; 2 acquires 50-9001";
+  EXPECT_EQ(verdict_of(story), Verdict::passed);
+  EXPECT_EQ(verdict_of(story + "; script-flush 100-101"), Verdict::passed);
+  EXPECT_EQ(verdict_of(story + "; client-kill 100-101"), Verdict::inconclusive);
+  EXPECT_EQ(verdict_of(story + "; client-kill 9500-9501"), Verdict::inconclusive);
+  EXPECT_EQ(verdict_of("1 holds 0-100; 2 holds 60000-60100"), Verdict::inconclusive);
+}
+
 // Two workers take turns with the timing of the lock "slow". After some releases, the waiter sleeps
 // until a probe wakes it.
 TEST(CheckerOfALongHistory, FindsEveryPlantedLostWakeup) {

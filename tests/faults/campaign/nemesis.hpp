@@ -70,13 +70,22 @@ class Nemesis {
     }
   }
 
-  /// Keeps the workers running without any fault, until `end` or until `should_stop()` returns true.
+  /// Keeps the workers running without faults, until `end` or until `should_stop()` returns true.
   void watch_until(Time end, const std::function<bool()>& should_stop) {
     while (steady_clock::now() < end && !should_stop()) {
       victims_.fleet.maintain();
       watch();
       std::this_thread::sleep_for(20ms);
     }
+  }
+
+  /// Keeps the workers running without faults for `time`. A busy machine can cause a failover
+  /// meanwhile, so this function then waits for the servers as inject_until() does.
+  void stay_calm_for(milliseconds time, const std::atomic<bool>& interrupted) {
+    const auto end = steady_clock::now() + time;
+    const auto is_interrupted = [&] { return interrupted.load(); };
+    watch_until(end, is_interrupted);
+    inject_until(end, is_interrupted, interrupted);
   }
 
   /// Records the faults that the servers have been observed to have. Call it regularly, even after

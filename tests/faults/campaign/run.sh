@@ -9,7 +9,7 @@
 #   quorum    five independent nodes, with QuorumLock instead of Lock
 # `delay` is the round trip between all servers and clients, in milliseconds, and needs root. The word `first` exempts
 # the first server from that delay. A seed fixes the random choices, but not the scheduling of the threads.
-# Exits with 0 if there is no violation. The campaign starts its own servers. On Debian 12, the script first installs
+# Exits with 0 if there is no violation, but with 77 if no wait could be judged. The campaign starts its own servers. On Debian 12, the script first installs
 # missing packages, as root or through sudo.
 set -euo pipefail
 
