@@ -123,7 +123,7 @@ class Waits : OneLock {
     } else if (!unlock->is_deferred() && unlock->succeeded() &&
                !times.forgets.meets(unlock->span)) {
       span.end = unlock->span.end;
-    } else if (hold.loss || hold.claimed_until <= unlock->span.end + bounds.latency) {
+    } else if (may_have_expired_before_release(hold)) {
       // A release that finds its key gone sends no signal. If the waiters have seen a longer lease,
       // such as a claim, only their next probe wakes them: see "Late wake-ups" in docs/delays.md.
       span.end = std::max(expired_by(unlock->process, unlock->span.end, hold.longest_lease),
@@ -134,8 +134,13 @@ class Waits : OneLock {
     return span;
   }
 
-  /// Returns when the key is certainly gone, after an unlock or an unsuccessful acquisition that may
-  /// have left its release to the background thread.
+  /// Returns whether the release of `hold`, which must have an unlock, may have found no key.
+  [[nodiscard]] bool may_have_expired_before_release(const Hold& hold) const {
+    return hold.loss || hold.claimed_until <= hold.unlock->span.end + bounds.latency;
+  }
+
+  /// Returns when the key is certainly gone, after an unlock or an unsuccessful acquisition that
+  /// may have left its release to the background thread.
   [[nodiscard]] Time released_by(const Operation& operation, milliseconds lease) const {
     const auto expiry = expired_by(operation.process, operation.span.end, lease);
     if (!operation.returned || may_leave_key(operation)) return expiry;
@@ -168,8 +173,8 @@ class Waits : OneLock {
   void check_idle(const Span& idle, std::uint64_t permits) const {
     for (const auto* const operation : lock.operations) {
       if (!operation->waits() || operation->permits != permits) continue;
-      const auto blocked = operation->span.shared_with(idle);
-      if (blocked.length() <= bounds.idle) continue;
+      if (operation->span.shared_with(idle).length() <= bounds.idle) continue;
+      const auto blocked = noticeable_part(idle, *operation);
       // Faults excuse a delay. For a writer, add_doubts() has already removed their times from
       // `idle`. It does not do so for a read lock or a permit, which others can take as well.
       if (blocked.length() - times.disturbances.shared_with(blocked) <= bounds.idle) continue;
@@ -177,6 +182,73 @@ class Waits : OneLock {
                                  describe(timeline, *operation) + ": the lock was available for " +
                                      in_seconds(idle.length())});
     }
+  }
+
+  /// Returns the part of `free` in which `wait` can have noticed that the lock was free. Nothing
+  /// probes for a wait over a borrowed context, so without a signal it sleeps until its BLPOP ends.
+  /// That BLPOP is long if the wait was overtaken, unless the wait has a stop token: see "Borrowed
+  /// connections" in docs/delays.md.
+  [[nodiscard]] Span noticeable_part(const Span& free, const Operation& wait) const {
+    auto part = wait.span.shared_with(free);
+    const bool may_block_long = wait.form == "borrowed" && wait.what != "lock_until_stop";
+    if (!may_block_long || was_freed_with_signal(free.begin)) return part;
+    if (const auto overtaken = last_overtaken(wait, free.begin))
+      part.begin = std::max(part.begin, end_of_long_blpop(wait, *overtaken, free.begin));
+    return part;
+  }
+
+  /// Returns whether the last holder before `free_from` has sent a signal, which neither a fault
+  /// nor a failed acquisition can have consumed.
+  [[nodiscard]] bool was_freed_with_signal(Time free_from) const {
+    const Hold* last = nullptr;
+    for (const auto* const hold : lock.holds) {
+      if (hold->acquisition->span.end <= free_from) last = hold;
+    }
+    if (!last || !last->unlock || !last->unlock->succeeded()) return false;
+    if (last->unlock->is_deferred() && may_have_expired_before_release(*last)) return false;
+    const Span since{last->unlock->span.begin, free_from};
+    const auto has_failed_since = [&](const Operation* call) {
+      return call->acquires() && call->failed() && call->span.meets(since);
+    };
+    return !times.disturbances.meets(since) &&
+           std::none_of(lock.operations.begin(), lock.operations.end(), has_failed_since);
+  }
+
+  /// Returns the last time until `free_from` at which a rival may have been granted the lock during
+  /// `wait`, or nothing if there is no such time.
+  [[nodiscard]] std::optional<Time> last_overtaken(const Operation& wait, Time free_from) const {
+    std::optional<Time> last;
+    for (const auto* const rival : lock.operations) {
+      const auto shared = rival->span.shared_with({wait.span.begin, free_from});
+      if (rival == &wait || !rival->acquires() || shared.end < shared.begin) continue;
+      const bool was_granted = rival->succeeded() && rival->span.end <= free_from;
+      if (was_granted || rival->failed() || times.disturbances.meets(shared))
+        last = std::max(last.value_or(Time::min()), shared.end);
+    }
+    return last;
+  }
+
+  /// Returns the latest end of the long BLPOP of `wait`. The waiter sends it after the BLPOP during
+  /// which it was `overtaken`, if the lock is still held. The long BLPOP lasts for the rest of the
+  /// holder's lease or claim, but at least for twice the wait so far.
+  [[nodiscard]] Time end_of_long_blpop(const Operation& wait, Time overtaken,
+                                       Time free_from) const {
+    const auto after = [&](Time time, nanoseconds timeout) {  // allows for the waiter's faults
+      return expired_by(wait.process, time, std::chrono::ceil<milliseconds>(timeout));
+    };
+    const bool blocks_once = wait.has_time_limit() && wait.duration <= bounds.single_block;
+    const auto earlier_timeout = blocks_once ? wait.duration : bounds.probe_interval;
+    const auto sent = after(std::min(after(overtaken, earlier_timeout), free_from), {});
+    auto end = std::max(after(sent, 2 * (sent - wait.span.begin)), after(overtaken, bounds.claim));
+    for (const auto* const hold : lock.holds) {
+      const auto& grant = *hold->acquisition;
+      const auto held_until =
+          hold->unlock ? hold->unlock->span.end : timeline.end_of(grant.process);
+      if (grant.span.end > sent || held_until < wait.span.begin) continue;
+      const auto lease = std::min(hold->longest_lease, bounds.lease_block);
+      end = std::max(end, after(std::min(held_until, sent), lease));
+    }
+    return end;
   }
 
   /// Counts the waits for an exclusive lock that were woken by a release, and that no fault would
@@ -203,7 +275,8 @@ class Waits : OneLock {
       if (operation->span.length() <= bounds.patience) continue;
       const auto blockages = times.blockages_of(operation->process, bounds.settle());
       for (const auto& free : free_spans(operation->span)) {
-        if (free.length() - blockages.shared_with(free) <= bounds.patience) continue;
+        const auto blocked = noticeable_part(free, *operation);
+        if (blocked.length() - blockages.shared_with(blocked) <= bounds.patience) continue;
         report.findings.push_back({Violation::stuck_waiter, free.end,
                                    describe(timeline, *operation) +
                                        ": the lock was free in Redis for " +

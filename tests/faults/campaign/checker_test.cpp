@@ -519,6 +519,52 @@ TEST(CheckerOfHarmlessFaults, AcceptsThemAsAnExcuseInNoRule) {
   expect_no_excuse("1 unlocks 0-10 outcome=no-master", "5-6", "unexpected error");
 }
 
+// Process 2 overtakes the waiter at 5 s and crashes, and its lease ends at 9 s. The long BLPOP is
+// sent by 8 s, and so ends by 24 s.
+TEST(CheckerOfBorrowedWaits, ExcusesTwiceTheWaitSoFarAfterAnExpiry) {
+  const std::string story =
+      "1 holds 0-4990; 2 acquires 4999-5000 lease=4000; 2 ends 5000; surveys 9000-40000; ";
+  tell(story + "3 acquires 0-25000 form=borrowed => nothing");
+  tell(story + "3 acquires 0-25400 form=borrowed => lost wakeup");
+  tell(story + "3 acquires 0-35000 form=borrowed => lost wakeup, stuck waiter");
+  tell(story + "waiter-stop 7000-10000 process=3; 3 acquires 0-31000 form=borrowed => nothing");
+}
+
+TEST(CheckerOfBorrowedWaits, ExcusesOnlyAnOvertakenWaitWithoutAStopToken) {
+  const std::string story = "1 holds 0-4990; 2 acquires 4999-5000 lease=4000; 2 ends 5000; ";
+  tell(story + "3 acquires 0-12000 form=renewed => lost wakeup");
+  tell(story + "3 acquires 5001-12000 form=borrowed => lost wakeup");
+  tell(story + "3 calls 0-12000 what=lock_until_stop outcome=busy form=borrowed => lost wakeup");
+}
+
+TEST(CheckerOfBorrowedWaits, ExcusesAMissedSignalOnlyAfterAFailure) {
+  const std::string story =
+      "1 holds 0-4990; 2 holds 5000-5500; 3 acquires 0-15000 form=borrowed => lost wakeup; ";
+  tell(story + "client-kill 5500-5501 => nothing");
+  tell(story + "4 calls 5400-5900 what=lock outcome=timed_out form=borrowed => nothing");
+}
+
+// The waiter has seen the long lease of process 1. The short lease of process 2 then expires.
+TEST(CheckerOfBorrowedWaits, ExcusesUpTo30SecondsOfAnEarlierHoldersLease) {
+  const auto story = [](const std::string& lease) {
+    return "1 acquires 0-1; 1 extends 2-3 lease=" + lease +
+           "; 1 unlocks 99-100; 2 acquires 5-101; 2 ends 110; ";
+  };
+  tell(story("8000") + "3 calls 10-9100 what=try_lock_for form=borrowed => nothing");
+  tell(story("8000") + "3 calls 10-9500 what=try_lock_for form=borrowed => lost wakeup");
+  tell(story("50000") + "3 acquires 0-31100 form=borrowed => nothing");
+  tell(story("50000") + "3 acquires 0-31500 form=borrowed => lost wakeup");
+}
+
+// A short timed wait learns only at 4 s that it was overtaken, and any other wait by 3.1 s.
+TEST(CheckerOfBorrowedWaits, AllowsForTheLongerFirstBlpopOfAShortTimedWait) {
+  const std::string story =
+      "1 holds 0-90; 2 acquires 5-100 lease=4000; 2 ends 110; "
+      "3 calls 0-12000 what=try_lock_for form=borrowed ";
+  tell(story + "patience=12000 => nothing");
+  tell(story + "patience=12001 => lost wakeup");
+}
+
 Verdict verdict_of(const std::string& text) {
   Story story;
   for (const auto& step : split(text, "; ")) story.tell(Step{step});

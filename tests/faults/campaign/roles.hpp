@@ -288,7 +288,7 @@ using Roles = std::vector<Role>;
 }
 
 /// Returns the workers with borrowed contexts, and a worker with a Client that queues among them.
-/// A borrowed waiter may sleep until the holder's lease ends, and extend() may double that lease.
+/// A short timed wait may sleep until the holder's lease ends, and extend() may double that lease.
 /// So the leases are less than half of Bounds::patience, after which a waiter counts as stuck.
 [[nodiscard]] inline Roles borrowed_roles() {
   return {
