@@ -1,5 +1,6 @@
-# The fault campaign. Worker processes contend for locks, a fault injector (the nemesis) disturbs them and their
-# servers, and a checker reads the history of all operations. run.sh starts a long run.
+# The fault campaign. Worker processes contend for locks, a fault injector (the nemesis) disturbs
+# them and their servers, and a checker reads the history of all operations. run.sh starts a long
+# run.
 
 add_library(redis_lock_campaign_checker OBJECT checker.cpp check_exclusion.cpp check_tokens.cpp check_updates.cpp
   check_waits.cpp check_left_behind.cpp check_jobs.cpp check_leases.cpp check_resources.cpp timeline.cpp)
@@ -10,7 +11,8 @@ redis_lock_test(redis_lock_campaign_checker_test
   FRAMEWORK gtest LABEL faults UNITY
   SOURCES checker_test.cpp history_test.cpp $<TARGET_OBJECTS:redis_lock_campaign_checker>)
 
-# The runs take minutes, so only a Release build has them as tests. Other builds can still build the targets.
+# The runs take minutes, so only a Release build has them as tests. Other builds can still build the
+# targets.
 if(CMAKE_BUILD_TYPE STREQUAL "Release")
   set(run_campaign TRUE)
   set(optional "")
@@ -48,9 +50,10 @@ function(redis_lock_campaign name mistake)
   add_dependencies(redis_lock_${name} redis_lock_wall_clock)
 endfunction()
 
-# Adds a program whose mistake is in the Lua scripts. The remaining arguments are for sed, which edits the scripts in a
-# copy of the compiled library. Each new text must be as long as the old text. The digests do not change. No server
-# knows these digests, so the library always sends the changed texts.
+# Adds a program whose mistake is in the Lua scripts. The remaining arguments are for sed, which
+# edits the scripts in a copy of the compiled library. Each new text must be as long as the old
+# text. The digests do not change. No server knows these digests, so the library always sends the
+# changed texts.
 function(redis_lock_campaign_with_edited_scripts name mistake)
   set(library ${CMAKE_CURRENT_BINARY_DIR}/libredis_lock_${mistake}.a)
   add_custom_command(OUTPUT ${library} DEPENDS redis_lock_compiled VERBATIM
@@ -74,16 +77,19 @@ string(CONCAT sometimes_signal "local r, k = redis.call, KEYS[2] r('DEL', k, KEY
 redis_lock_campaign_with_edited_scripts(faulty_campaign_no_signal no_signal
   -e "s/${always_signal}/${sometimes_signal}/")
 
-# These runs have fixed seeds, so that they inject the same faults every time. run.sh draws new seeds.
+# These runs have fixed seeds, so that they inject the same faults every time. run.sh draws new
+# seeds.
 if(run_campaign)
   add_test(NAME campaign.short COMMAND redis_lock_campaign --seconds 60 --seed 1)
-  # The run mostly sleeps. Its high COST makes CTest start it first, so that it overlaps with the other tests.
+  # The run mostly sleeps. Its high COST makes CTest start it first, so that it overlaps with the
+  # other tests.
   set_tests_properties(campaign.short PROPERTIES
     LABELS campaign TIMEOUT 300 COST 1000 SKIP_RETURN_CODE 77)
   add_test(NAME campaign.finds_faulty_protocol COMMAND redis_lock_faulty_campaign --seconds 5 --seed 1)
   set_tests_properties(campaign.finds_faulty_protocol PROPERTIES LABELS campaign TIMEOUT 120)
   foreach(mistake no_signal no_renewal)
-    # The run ends when the mistake is found, usually after 30 s. Stalls of a busy machine can hide it for longer.
+    # The run ends when the mistake is found, usually after 30 s. Stalls of a busy machine can hide
+    # it for longer.
     add_test(NAME campaign.finds_${mistake}
       COMMAND redis_lock_faulty_campaign_${mistake} --seconds 480 --seed 1 --load 1)
     set_tests_properties(campaign.finds_${mistake} PROPERTIES LABELS campaign TIMEOUT 600)

@@ -19,7 +19,7 @@ const Operation& call_of(const OneLock& one, const Operation& job) {
 /// succeeded, it still held the lock when it stored its marker.
 bool may_have_expired(const OneLock& one, const Operation& call, Time time) {
   // A lease is renewed after a third of its time, so faults that last for the other two thirds can
-  // cost the lock. A half leaves time for reconnecting.
+  // cost the lock. Half of the lease suffices as an excuse, because reconnecting takes time too.
   const Span before{call.span.begin, std::min(call.span.end, time)};
   // Faults before the first renewal is due cannot have cost the lock.
   const Span overdue{call.span.begin + one.lock.lease / 3, time};

@@ -1,6 +1,6 @@
 // Checks that the connections, descriptors and threads of each worker stay within the bounds of
-// docs/deploying.md ("Connections") and docs/internals/architecture.md ("Threads and mutexes"), and that they
-// come back down after a fault.
+// docs/deploying.md ("Connections") and docs/internals/architecture.md ("Threads and mutexes"),
+// and that they come back down after a fault.
 
 #include <map>
 

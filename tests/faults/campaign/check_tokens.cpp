@@ -52,7 +52,7 @@ void check_tokens(const Timeline& timeline, Report& report) {
     std::map<Time, Operations> lives;  // by the time at which the counter was last deleted
     for (const auto* const operation : operations) {
       if (wipes.meets(operation->span) || forgets.meets(operation->span)) {
-        ++report.figures["tokens not compared"];  // it may be from the old or the new counter
+        ++report.figures["tokens not compared"];  // the token may be from either counter
         continue;
       }
       lives[wipes.last_end_before(operation->span.begin)].push_back(operation);

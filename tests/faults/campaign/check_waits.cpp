@@ -92,7 +92,7 @@ class Waits : OneLock {
       callers.push_back({call.begin, end + bounds.idle});
     }
     // A reader may fail if there is one writer. Any other call may fail if its rivals take all
-    // permits. Such a call is itself among `callers`, which makes one caller more.
+    // permits. Such a call is itself among `callers`, so `permits + 1` callers must overlap.
     return Spans{covered(callers, permits == any_number ? 1 : permits + 1)};
   }
 

@@ -58,7 +58,7 @@ struct Bounds {
   milliseconds single_block{12'000};
   /// How much of the holder's lease an overtaken wait over a borrowed context blocks for, at most.
   milliseconds lease_block{30'000};
-  /// How long a reply may take without a fault. For so long, a waiter may hold the lock in Redis
+  /// How long a reply may take without a fault. A waiter may hold the lock in Redis for this long
   /// before its call returns.
   milliseconds latency{300};
   /// How long a lock may stay free without a fault, if it has a waiter. This is less than
@@ -176,7 +176,7 @@ struct OneLock {
   [[nodiscard]] bool may_leave_key(const Operation& operation) const;
 };
 
-// The groups of rules. Each is in the file of its name.
+// The groups of rules. Each function is defined in the .cpp file with the same name.
 void check_exclusion(const Timeline& timeline, const Bounds& bounds, Report& report);
 void check_tokens(const Timeline& timeline, Report& report);
 void check_updates(const Timeline& timeline, Report& report);

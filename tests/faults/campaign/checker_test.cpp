@@ -135,8 +135,8 @@ INSTANTIATE_TEST_SUITE_P(
         {"SecondRunIsExcusedByALossOfData",
          "1 runs 1000-1100; 2 runs 1400-1500; flush-all 0-10 => second run; "
          "flush-all|server-empty|promotion 1200-1210 => nothing"},
-        // The waiter's own attempt may have taken the lock during the fault, for all that the
-        // history shows.
+        // The waiter's own attempt may have taken the lock during the fault, so only the surveys
+        // show that the lock was free.
         {"StuckWaiterIsFoundDespiteALongLease",
          "1 holds 0-100 lease=300000; server-stop 90-200; "
          "2 calls 50-20000 what=try_lock_for outcome=busy; surveys 1000-14000 => nothing; "
@@ -203,7 +203,7 @@ INSTANTIATE_TEST_SUITE_P(
         {"OverLimitCountsThreadsFromTheStart",
          "1 uses 0 what=threads count=2 outcome=start; 1 uses 10 what=threads count=13 => nothing; "
          "1 uses 20 what=threads count=14 => over limit"},
-        // The fault has effects until 3900.
+        // The fault excuses extra connections until 3900 ms.
         {"LeakIsUsageThatStaysHighAfterAFault",
          "server-stop 0-100; 1 uses 10 count=9; 1 uses 5000 count=8; 2 holds 0-6900 => nothing; "
          "3 holds 6900-6901 => leak"},
@@ -390,7 +390,7 @@ INSTANTIATE_TEST_SUITE_P(
         {"UpdateMayBeLostWithAnUnreadLedger",
          "1 updates 10-50; server-empty 40-60 => nothing, guarded updates lost with data=1; "
          "1 updates 70-80 => lost update"},
-        // The new master had the second update.
+        // The second update ended before the promotion began, so the new master must have it.
         {"UpdateMayBeForgottenByAPromotion",
          "promotion 40-60; 1 updates 10-50 => nothing, guarded updates lost with data=1; "
          "1 updates 10-39 => lost update"},
@@ -422,12 +422,12 @@ INSTANTIATE_TEST_SUITE_P(
         {"NoLostWakeupIfADeferredReleaseFindsTheKeyExpired",
          "1 acquires 0-10 lease=10000; 1 unlocks 20-30 what=deferred_unlock; 2 acquires 5-3000; "
          "1 extends 11-12 lease=5 => nothing"},
-        // The lock has been free since 1020.
+        // The lock has been free since 1020 ms.
         {"LostWakeupIsFoundAfterACrashedHoldersLease",
          "1 acquires 0-10; holder-kill 20-30 of=b; 1 ends 20; 2 acquires 50-2300; "
          "2 unlocks 2310-2320 => nothing; 3 acquires 2315-3700; 3 unlocks 3710-3720 => lost "
          "wakeup"},
-        // The fault has consequences until 4000.
+        // The fault excuses delays until 4000 ms.
         {"NoLostWakeupWhileFormerWaitersMayHoldIt",
          "1 holds 0-100; link-stall 90-200; 2 acquires 4010-5500 => lost wakeup; "
          "3 calls 120-3920 what=try_lock_for outcome=busy => nothing"},

@@ -239,8 +239,8 @@ class Nemesis {
   /// Returns the slot of a random worker that has a thread in the state `doing`, and has no fault.
   /// Returns -1 if there is no such worker within 200 ms.
   [[nodiscard]] int slot_that_is(Doing doing) {
-    // The service nearly always holds a lock. If it were hit that often, it would never be
-    // undisturbed. A command may exit at any moment, and so is never hit.
+    // The service nearly always holds a lock. It is a candidate for only one fault in four, or it
+    // would never be undisturbed. A command may exit at any moment, and so is never hit.
     const auto may_hit = [includes_service = dice_.draw(1, 4) == 1](int slot) {
       const auto& role = roles()[static_cast<std::size_t>(slot)];
       return role.workload != Workload::command &&

@@ -72,7 +72,7 @@ class Replication {
     return true;
   }
 
-  /// Returns the time before which no promotion begins that poll() has yet to return.
+  /// Returns a time such that poll() has already returned all promotions that began earlier.
   [[nodiscard]] Time watched_until() const {
     auto until = latest_poll_;
     for (const auto& state : states_) until = std::min(until, state.complete);
@@ -81,7 +81,7 @@ class Replication {
   }
 
   [[nodiscard]] bool is_master(Index index) const { return states_.at(index).is_master; }
-  /// Returns the replica that is replacing `master`, which may not know of that yet.
+  /// Returns the replica that is replacing `master`. The old master may still act as a master.
   [[nodiscard]] std::optional<Index> successor_of(Index master) const {
     for (const auto& promotion : open_) {
       if (promotion.old_master == master) return promotion.new_master;

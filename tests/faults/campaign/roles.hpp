@@ -36,7 +36,7 @@ enum class Access {
 
 /// What the threads of a worker do.
 enum class Workload {
-  fixed_names,  ///< They lock and unlock the names of their role, in all the ways that there are.
+  fixed_names,  ///< They lock and unlock the names of their role, with every kind of call.
   polling,      ///< They call try_lock(), and so find a lock that has expired without a signal.
   long_holds,   ///< They hold a lock for longer than its lease, and often extend() it afterwards.
   /// They lock short-lived names for a moment, like the handlers of a web service.

@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # Builds and runs the fault campaign, and prints the violations that it finds:
 #   tests/faults/campaign/run.sh [seconds] [seed] [servers] [delay] [first]
-# By default it runs for 1200 seconds, from a new seed, on one server. The layouts of the servers are:
+# By default it runs for 1200 seconds, from a new seed, on one server. The layouts of the servers
+# are:
 #   one       a single Redis
 #   address   a master and a replica that swap roles behind one address
 #   sentinel  a master, two replicas and three sentinels
 #   cluster   three masters and three replicas
 #   quorum    five independent nodes, with QuorumLock instead of Lock
-# `delay` is the round trip between all servers and clients, in milliseconds, and needs root. The word `first` exempts
-# the first server from that delay. A seed fixes the random choices, but not the scheduling of the threads.
-# Exits with 0 if there is no violation, but with 77 if no wait could be judged. The campaign starts its own servers. On Debian 12, the script first installs
-# missing packages, as root or through sudo.
+# `delay` is the round trip between all servers and clients, in milliseconds, and needs root. The
+# word `first` exempts the first server from that delay. A seed fixes the random choices, but not
+# the scheduling of the threads. Exits with 0 if there is no violation, but with 77 if no wait could
+# be judged. The campaign starts its own servers. On Debian 12, the script first installs missing
+# packages, as root or through sudo.
 set -euo pipefail
 
 cd "$(dirname "$0")/../../.."

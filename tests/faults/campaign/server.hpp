@@ -26,7 +26,7 @@ struct Harm {
   milliseconds peak{};             ///< For how long a peak of requests accompanies the fault.
 };
 
-/// The victim of the faults of which the servers can bear only one at a time.
+/// The Harm::victim that most faults of servers share, so that these faults never overlap.
 inline const std::string the_servers = "servers";
 
 /// The names of the kinds of faults that a layout can suffer.
@@ -128,7 +128,7 @@ class Server {
 
   /// Polls the servers, and returns the faults that have been observed since the previous call.
   [[nodiscard]] virtual std::vector<Noticed> watch() { return {}; }
-  /// Returns the time before which no fault begins that watch() has yet to return.
+  /// Returns a time such that watch() has already returned all faults that began earlier.
   [[nodiscard]] virtual Time watched_until() const { return steady_clock::now(); }
 
   /// Returns whether the servers have recovered from all faults.

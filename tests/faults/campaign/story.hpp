@@ -223,7 +223,8 @@ class Story {
   }
 
   std::uint64_t number_ = 0;
-  std::map<int, std::uint64_t> holds_, updates_;  // the latest of each process
+  /// The numbers of the latest acquisition and the latest guarded update, by process.
+  std::map<int, std::uint64_t> holds_, updates_;
   std::vector<Record> records_;
   Bounds bounds_;
 };

@@ -64,7 +64,7 @@ std::string outcome_of(const std::system_error& error) {
       if (text.find(words) != text.npos) return "no-master";
     }
   }
-  // The message goes to workers.log. Lost leases are too common for that.
+  // The message goes to workers.log. Lost leases are too common to log.
   if (error.code() != redis_lock::errc::lease_lost) std::cerr << text + '\n';
   return name_of(error.code());
 }
@@ -321,7 +321,7 @@ class Contender {
 
   /// Runs `work` between an `invoke` and a `result` record, which are both based on `invoke`, and
   /// returns the number of the operation. `work` returns true for the outcome "ok", and false for
-  /// "busy". It may set another outcome. If it adds what the lock says to the result, it must
+  /// "busy". It may set another outcome. If it stores expires_at() in the result, it must
   /// set the result's time first.
   std::uint64_t operation(std::string_view what, Record invoke, milliseconds argument,
                           const std::function<bool(Record& result)>& work) {
