@@ -47,3 +47,9 @@ if(CMAKE_CXX_FLAGS MATCHES "sanitize=thread")  # it finds nothing in single-thre
   endforeach()
 endif()
 redis_lock_test(redis_lock_unit_test FRAMEWORK gtest LABEL unit QUICK CXX_STANDARD 20 UNITY SOURCES ${sources})
+
+# Compares the simulation of a queue with a real server.
+add_executable(redis_lock_queues EXCLUDE_FROM_ALL real_queues.cpp)
+set_target_properties(redis_lock_queues PROPERTIES CXX_STANDARD 20)
+target_link_libraries(redis_lock_queues PRIVATE
+  ${REDIS_LOCK_TEST_LINK} redis_lock_warnings redis_lock_test_support GTest::gmock)
