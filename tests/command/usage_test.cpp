@@ -56,10 +56,12 @@ TEST_F(CommandUsage, IsExplainedAfterATypo) {
 
 TEST_F(CommandUsage, RefusesAProgramInPlaceOfAMissingName) {
   std::filesystem::create_symlink("/usr/bin/env", file("wrapper"));
+  std::filesystem::create_symlink("/bin/true", file("python3.11"));
   for (const std::string subcommand : {"run", "once"}) {
     for (const auto* rest :
          {" -- env touch ran", " -n -- /usr/bin/env touch ran", " -- ./wrapper touch ran",
-          " -- env touch -- ran", " -- -- env touch ran"}) {
+          " -- env touch -- ran", " -- -- env touch ran", " -- nice touch ran",
+          " -- ./python3.11 touch ran", " -- touch ran", " -- sync"}) {
       EXPECT_EQ(status_of(split(subcommand + rest)), 64) << rest;
       EXPECT_THAT(err(),
                   AllOf(HasSubstr("name is missing"), HasSubstr(subcommand + " NAME -- COMMAND")));
@@ -69,9 +71,22 @@ TEST_F(CommandUsage, RefusesAProgramInPlaceOfAMissingName) {
   EXPECT_EQ(redis.integer("DBSIZE"), 0);
 }
 
+TEST_F(CommandUsage, RunsUnderANameThatIsAlsoAProgramAndWarns) {
+  std::filesystem::create_symlink("/usr/bin/printenv", file("printenv"));
+  for (const std::string subcommand : {"run", "once"}) {
+    for (const auto& [lock, job] : {std::pair{"sync", "./printenv"}, {"/bin/true", "printenv"}}) {
+      EXPECT_EQ(status_of({subcommand, "--", lock, job, "REDIS_LOCK_NAME"}), 0) << err();
+      EXPECT_EQ(out(), std::string{lock} + '\n');
+      EXPECT_THAT(err(), HasSubstr("redis-lock " + subcommand + ' ' + lock + " -- COMMAND\n"));
+      EXPECT_EQ(std::ranges::count(err(), '\n'), 1);
+    }
+  }
+}
+
 TEST_F(CommandUsage, AcceptsEveryUnambiguousName) {
   const auto name_in = [this](const std::string& line) {
     EXPECT_EQ(status_of(split(line + " printenv REDIS_LOCK_NAME")), 0) << line << err();
+    EXPECT_EQ(err(), "") << line;
     return out();
   };
   for (const std::string lock : {"++", "sh", "list", "%%", "[a,b]"}) {
