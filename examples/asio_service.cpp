@@ -24,7 +24,6 @@
 
 #include <asio/co_spawn.hpp>
 #include <asio/detached.hpp>
-#include <asio/experimental/as_tuple.hpp>
 #include <asio/experimental/awaitable_operators.hpp>
 #include <asio/io_context.hpp>
 #include <asio/local/connect_pair.hpp>
@@ -34,6 +33,14 @@
 #include <asio/steady_timer.hpp>
 #include <asio/this_coro.hpp>
 #include <asio/use_awaitable.hpp>
+#include <asio/version.hpp>
+#if ASIO_VERSION >= 102400
+#include <asio/as_tuple.hpp>
+using asio::as_tuple;
+#else
+#include <asio/experimental/as_tuple.hpp>
+using asio::experimental::as_tuple;
+#endif
 
 #include <redis_lock/asio.hpp>
 #include <redis_lock/redis_lock.hpp>
@@ -44,7 +51,6 @@ namespace {
 
 using namespace std::chrono_literals;
 using namespace asio::experimental::awaitable_operators;
-using asio::experimental::as_tuple;  // asio::as_tuple after Asio 1.22
 using Connection = asio::local::stream_protocol::socket;
 const char* const name = "example:asio_service";
 

@@ -6,18 +6,30 @@
 #include <asio/bind_cancellation_slot.hpp>
 #include <asio/bind_executor.hpp>
 #include <asio/co_spawn.hpp>
+#include <asio/compose.hpp>
 #include <asio/detached.hpp>
-#include <asio/experimental/append.hpp>
-#include <asio/experimental/as_tuple.hpp>
-#include <asio/experimental/deferred.hpp>
 #include <asio/experimental/parallel_group.hpp>
-#include <asio/experimental/prepend.hpp>
 #include <asio/io_context.hpp>
 #include <asio/io_context_strand.hpp>
 #include <asio/post.hpp>
+#include <asio/steady_timer.hpp>
 #include <asio/strand.hpp>
 #include <asio/use_awaitable.hpp>
 #include <asio/use_future.hpp>
+#include <asio/version.hpp>
+#if ASIO_VERSION >= 102400
+#include <asio/append.hpp>
+#include <asio/as_tuple.hpp>
+#include <asio/deferred.hpp>
+#include <asio/prepend.hpp>
+namespace tokens = asio;
+#else
+#include <asio/experimental/append.hpp>
+#include <asio/experimental/as_tuple.hpp>
+#include <asio/experimental/deferred.hpp>
+#include <asio/experimental/prepend.hpp>
+namespace tokens = asio::experimental;
+#endif
 
 #include <redis_lock/asio.hpp>
 #include <redis_lock/coroutine.hpp>
@@ -212,7 +224,6 @@ TEST_F(AsioLock, WaitsInItsDestructorForAFutureThatWasGivenUp) {
 }
 
 TEST_F(AsioLock, WorksWithAnAdaptedToken) {
-  namespace adapt = asio::experimental;
   std::vector<int> reported;
   const auto first = [&](int one, std::exception_ptr, const std::unique_lock<Lock>& guard) {
     if (guard) reported.push_back(one);
@@ -220,15 +231,15 @@ TEST_F(AsioLock, WorksWithAnAdaptedToken) {
   const auto last = [&](std::exception_ptr, const std::unique_lock<Lock>& guard, int two) {
     if (guard) reported.push_back(two);
   };
-  async_lock(*lock, adapt::prepend(asio::bind_executor(context, first), 1));
-  async_lock(*lock, adapt::append(asio::bind_executor(context, last), 2));
+  async_lock(*lock, tokens::prepend(asio::bind_executor(context, first), 1));
+  async_lock(*lock, tokens::append(asio::bind_executor(context, last), 2));
   context.run();
   context.restart();
   asio::co_spawn(
       context,
       [&]() -> asio::awaitable<void> {
         const auto [error, guard] =
-            co_await async_lock_for(*lock, 10s, adapt::as_tuple(asio::use_awaitable));
+            co_await async_lock_for(*lock, 10s, tokens::as_tuple(asio::use_awaitable));
         if (!error && guard) reported.push_back(3);
       },
       asio::detached);
@@ -236,11 +247,51 @@ TEST_F(AsioLock, WorksWithAnAdaptedToken) {
   EXPECT_THAT(reported, ElementsAre(1, 2, 3));
 }
 
+/// An operation for async_compose() that passes its `self` to `begin`, and completes with the
+/// result of the wait that `begin` starts.
+template <class Begin>
+struct ComposedWait {
+  void operator()(auto& self) { begin(self); }
+  void operator()(auto& self, std::exception_ptr error, std::unique_lock<Lock> guard) {
+    self.complete(std::move(error), std::move(guard));
+  }
+  Begin begin;
+};
+
+class ComposedAsioLock : public AsioLock {
+ protected:
+  template <class Begin>
+  void compose(Begin begin) {
+    auto done = asio::bind_cancellation_slot(canceller.slot(), handler());
+    asio::async_compose<decltype(done), void(std::exception_ptr, std::unique_lock<Lock>)>(
+        ComposedWait<Begin>{begin}, done, context);
+  }
+};
+
+TEST_F(ComposedAsioLock, IsGivenToTheOperation) {
+  compose([this](auto& self) { async_lock(*lock, std::move(self)); });
+  EXPECT_TRUE(run().guard.owns_lock());
+}
+
+TEST_F(ComposedAsioLock, IsAbortedWithTheOperation) {
+  held_by_somebody();
+  compose([this](auto& self) { async_lock_for(*lock, 1h, std::move(self)); });
+  canceller.emit(asio::cancellation_type::terminal);
+  expect_aborted();
+}
+
+TEST_F(ComposedAsioLock, AcceptsAnOperationInsideABinder) {
+  compose([this](auto& self) {
+    async_lock(*lock, asio::bind_cancellation_slot(asio::cancellation_slot{}, std::move(self)));
+  });
+  EXPECT_TRUE(run().guard.owns_lock());
+}
+
 TEST_F(AsioLock, IsWaitedForInAGroup) {
   Lock other{client, name + "-2"};
   int held = 0;
-  asio::experimental::make_parallel_group(async_lock(*lock, asio::experimental::deferred),
-                                          async_lock(other, asio::experimental::deferred))
+  asio::experimental::make_parallel_group(async_lock(*lock, tokens::deferred),
+                                          async_lock(other, tokens::deferred))
       .async_wait(
           asio::experimental::wait_for_all(),
           asio::bind_executor(
@@ -293,7 +344,7 @@ TEST_F(AsioLock, RunsAHandlerWithoutALoopOnAThreadOfAsio) {
 }
 
 TEST_F(AsioLock, IsTakenByADeferredOperationWhenThatBegins) {
-  auto operation = async_lock(*lock, asio::experimental::deferred);
+  auto operation = async_lock(*lock, tokens::deferred);
   EXPECT_TRUE(lock->try_lock());
   lock->unlock();
   std::move(operation)(handler());
@@ -365,12 +416,15 @@ TEST_F(AsioLock, EndsWithTheContextOfAnOldStrand) {
 struct ShutdownHook final : asio::execution_context::service {
   static inline asio::execution_context::id id;
   explicit ShutdownHook(asio::execution_context& context) : service(context) {}
-  void shutdown() override { on_shutdown(); }
-  std::function<void()> on_shutdown;
+  // Newer versions of Asio call this twice.
+  void shutdown() override {
+    std::exchange(on_shutdown, [] {})();
+  }
+  std::function<void()> on_shutdown = [] {};
 };
 
 /// A context that has been used for a wait before it gets its first strand. Strands are unsafe to use
-/// once their service has shut down, so the library must end its waits earlier.
+/// once their service has shut down, so the library must stop posting earlier.
 class AsioLockOnALaterStrand : public AsioLock {
  protected:
   AsioLockOnALaterStrand() {
@@ -390,18 +444,59 @@ class AsioLockOnALaterStrand : public AsioLock {
     return owned;
   }
 
+  /// Destroys the context. After the strands have shut down, another thread ends the wait of
+  /// `handler`. That thread must leave the handler for the context to destroy.
+  void expect_context_to_destroy(const std::weak_ptr<int>& handler) {
+    hook->on_shutdown = [&] {
+      std::thread{[this] { lock.reset(); }}.join();
+      EXPECT_FALSE(handler.expired());
+    };
+    short_lived.reset();
+    EXPECT_TRUE(handler.expired());
+  }
+
   std::optional<asio::io_context> short_lived{std::in_place};
   ShutdownHook* hook = nullptr;
 };
 
-TEST_F(AsioLockOnALaterStrand, EndsBeforeTheStrandShutsDown) {
+TEST_F(AsioLockOnALaterStrand, IsNotPostedAfterTheStrandHasShutDown) {
   const auto handler = wait_on(asio::any_io_executor{asio::make_strand(*short_lived)});
-  hook->on_shutdown = [&] { EXPECT_TRUE(handler.expired()); };
-  short_lived.reset();
+  ASSERT_TRUE(are_waiting(1));
+  expect_context_to_destroy(handler);
 }
 
-TEST_F(AsioLockOnALaterStrand, EndsBeforeAnOldStrandShutsDown) {
-  const auto handler = wait_on(asio::io_context::strand{*short_lived});
+/// An io_context::strand that fails the test if anything is posted to it.
+struct UnusedOldStrand : asio::io_context::strand {
+  using strand::strand;
+  void post(auto&&, const auto&) const { ADD_FAILURE() << "a function was posted"; }
+};
+
+TEST_F(AsioLockOnALaterStrand, IsNotPostedAfterAnOldStrandHasShutDown) {
+  const auto handler = wait_on(UnusedOldStrand{*short_lived});
+  ASSERT_TRUE(are_waiting(1));
+  expect_context_to_destroy(handler);
+}
+
+// The handler of the wait may own a Lock, and the handler of the timer a guard of that Lock.
+TEST_F(AsioLockOnALaterStrand, KeepsItsHandlerLongerThanALaterTimerDoes) {
+  std::weak_ptr<int> handler;
+  bool has_outlived_timer = false;
+  {
+    const auto timer = std::make_shared<asio::steady_timer>(asio::make_strand(*short_lived), 1h);
+    const auto on_destruction = [&](void*) { has_outlived_timer = !handler.expired(); };
+    const std::shared_ptr<void> job{nullptr, on_destruction};
+    timer->async_wait([timer, job](std::error_code) {});
+  }
+  handler = wait_on(short_lived->get_executor());
+  short_lived.reset();
+  EXPECT_TRUE(has_outlived_timer);
+  EXPECT_TRUE(handler.expired());
+}
+
+TEST_F(AsioLockOnALaterStrand, LosesItsHandlerWithTheStrandIfItHasEnded) {
+  const auto handler = wait_on(asio::make_strand(*short_lived));
+  lock.reset();
+  ASSERT_TRUE(eventually([] { return all_others_sleep(); }));
   hook->on_shutdown = [&] { EXPECT_TRUE(handler.expired()); };
   short_lived.reset();
 }
@@ -409,6 +504,19 @@ TEST_F(AsioLockOnALaterStrand, EndsBeforeAnOldStrandShutsDown) {
 TEST_F(AsioLockOnALaterStrand, EndsWithTheContextIfItBeginsDuringTheShutdown) {
   std::weak_ptr<int> handler;
   hook->on_shutdown = [&, &ending = *short_lived] { handler = wait_on(asio::make_strand(ending)); };
+  short_lived.reset();
+  EXPECT_TRUE(handler.expired());
+}
+
+TEST_F(AsioLockOnALaterStrand, IsNotPostedIfItBeginsAfterTheStrandHasShutDown) {
+  std::optional strand{asio::make_strand(*short_lived)};
+  auto handler = wait_on(*strand);
+  hook->on_shutdown = [&] {
+    handler = wait_on(*strand);
+    strand.reset();
+    lock.reset();
+    EXPECT_FALSE(handler.expired());
+  };
   short_lived.reset();
   EXPECT_TRUE(handler.expired());
 }

@@ -31,6 +31,9 @@ class WaitList : Pinned {
     /// running and uses the list's owner (a lock object or an event loop). Does not block if called
     /// from that callback. The default implementation does nothing.
     virtual void await_callback() noexcept {}
+    /// Stops posting to the list's owner, an event loop that has begun to shut down.
+    /// cancel_for_destruction() follows later. The default implementation does nothing.
+    virtual void suspend() noexcept {}
   };
 
   /// Registers `member` by a weak reference, and returns true. Returns false, and adds nothing, if
@@ -39,6 +42,7 @@ class WaitList : Pinned {
     const std::lock_guard guard{mutex_};
     if (has_ended_) return false;
     members_.emplace(member.get(), member);
+    if (is_suspended_) member->suspend();
     return true;
   }
   /// Unregisters `member` without ending its wait. Does nothing if it is not registered.
@@ -46,6 +50,16 @@ class WaitList : Pinned {
     const std::lock_guard guard{mutex_};
     members_.erase(&member);
     member_removed_.notify_all();
+  }
+
+  /// Suspends all members, including those that are added later. end_all() must follow.
+  void suspend_all() noexcept {
+    {
+      const std::lock_guard guard{mutex_};
+      is_suspended_ = true;
+    }
+    for (auto member = member_after(nullptr); member; member = member_after(member.get()))
+      member->suspend();
   }
 
   /// Ends all members, and then waits for their running callbacks. The order matters, because the
@@ -85,6 +99,7 @@ class WaitList : Pinned {
   std::mutex mutex_;
   std::condition_variable member_removed_;
   std::atomic<bool> has_ended_{false};                      // written with mutex_ held
+  bool is_suspended_ = false;                               // guarded by mutex_
   std::map<const Member*, std::weak_ptr<Member>> members_;  // guarded by mutex_
 };
 

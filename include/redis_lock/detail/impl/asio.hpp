@@ -35,12 +35,15 @@ namespace net = REDIS_LOCK_ASIO;
 /// context shuts down, the service cancels their waits and destroys the handlers without calling
 /// them.
 ///
-/// The waits must end before a handler's strand shuts down. Otherwise a wait that ends on another
+/// Posting must stop before a handler's strand shuts down. Otherwise a wait that ends on another
 /// thread would be posted to a strand that is being destroyed. Asio shuts down the newest service
 /// first, and the service of a strand may be newer than this one. So wait_list_of() adds another
 /// WaitService after each service of strands, and that WaitService shuts down before the strands.
 /// `Tag` only makes it a separate type, because a context has one service of each type. All
-/// WaitServices of a context share one list, and the first that shuts down ends the waits.
+/// WaitServices of a context share one list.
+///
+/// A service with a `Tag` only suspends the waits. If it destroyed their handlers, a lock object
+/// that such a handler owns could be freed before a guard that a timer's handler owns.
 template <class Tag = void>
 class WaitService final : public net::execution_context::service {
  public:
@@ -56,9 +59,10 @@ class WaitService final : public net::execution_context::service {
   const std::shared_ptr<WaitList> wait_list;
 
  private:
-  /// Cancels all waits of the context, and destroys their handlers without calling them. Asio calls
-  /// it when the context shuts down.
-  void shutdown() noexcept override { wait_list->end_all(); }
+  /// Called by Asio when the context shuts down.
+  void shutdown() noexcept override {
+    std::is_void_v<Tag> ? wait_list->end_all() : wait_list->suspend_all();
+  }
 };
 
 /// Returns the wait list of `context`. If the context has the service of asio::strand, ensures that
@@ -145,8 +149,8 @@ class CompletionHandler final : public WaitReceiver,
 
  public:
   /// Starts to wait for `lock`, for the duration `limit` at most. If the wait cannot begin,
-  /// `handler` receives the exception. If a WaitService of the execution context has already shut
-  /// down, `handler` is destroyed without being called.
+  /// `handler` receives the exception. If the execution context has already ended its waits,
+  /// `handler` is destroyed without being called.
   template <class Limit>
   static void start_wait(L& lock, const Limit& limit, Handler handler) {
     const auto self = std::make_shared<CompletionHandler>(lock, std::move(handler));
@@ -193,7 +197,13 @@ class CompletionHandler final : public WaitReceiver,
   void cancel_for_destruction() noexcept override {
     const auto handler = take_handler();  // destroyed last, because it may own the lock
     if (const auto wait = this->acquisition.lock()) wait->cancel();
+    suspend();
+  }
+
+  /// Prevents further posts, and blocks until no thread is posting.
+  void suspend() noexcept override {
     std::unique_lock guard{mutex_};
+    if (handler_) suspended_self_ = this->shared_from_this();
     if (creation_generation_ == process_generation())
       post_finished_.wait(guard, [this] { return posts_in_progress_ == 0; });
   }
@@ -205,15 +215,25 @@ class CompletionHandler final : public WaitReceiver,
       !net::execution::is_executor<Executor>::value ||
       net::can_require<const Executor&, net::execution::blocking_t::never_t>::value;
 
+  /// The state of a posted function. If a strand shuts down and discards the function of a wait
+  /// that has ended, the handler is destroyed with it, like that of any completed Asio operation.
+  struct Posted {
+    ~Posted() {
+      from.reset();
+      if (self->acquisition.expired()) (void)self->take_handler();
+    }
+    std::shared_ptr<CompletionHandler> self;
+    std::shared_ptr<PendingAcquisition> from;
+  };
+
   /// Submits a function to the handler's executor. That function runs invoke_handler(), which
-  /// delivers the outcome of the wait. `from` is that wait. Does nothing if the handler is gone.
-  /// cancel_for_destruction() blocks while a thread is submitting. If the executor cannot be
-  /// required to defer the function (see the constant can_require_non_blocking), the handler may
-  /// run inline.
+  /// delivers the outcome of the wait. `from` is that wait. Does nothing if the handler is gone, or
+  /// after suspend(). If the executor cannot be required to defer the function (see the constant
+  /// can_require_non_blocking), the handler may run inline.
   void submit_to_executor(const std::shared_ptr<PendingAcquisition>& from) noexcept {
     {
       std::unique_lock guard{mutex_};
-      if (!handler_) return;
+      if (!handler_ || suspended_self_) return;
       const auto executor = [&] {
         if constexpr (owns_promise<Executor>) {
           return net::system_executor{};
@@ -223,7 +243,9 @@ class CompletionHandler final : public WaitReceiver,
       }();
       ++posts_in_progress_;
       guard.unlock();
-      auto call = [self = this->shared_from_this(), from] { self->invoke_handler(from.get()); };
+      auto call = [posted = std::shared_ptr<Posted>{new Posted{this->shared_from_this(), from}}] {
+        posted->self->invoke_handler(posted->from.get());
+      };
       if constexpr (can_require_non_blocking) {
         net::post(executor, std::move(call));
       } else {
@@ -285,6 +307,7 @@ class CompletionHandler final : public WaitReceiver,
   [[nodiscard]] std::shared_ptr<Handler> take_handler() noexcept {
     const std::lock_guard guard{mutex_};
     work_guard_.reset();
+    suspended_self_.reset();  // never the last reference, because the caller has another
     return std::move(handler_);
   }
 
@@ -297,6 +320,9 @@ class CompletionHandler final : public WaitReceiver,
   const std::shared_ptr<WaitList> wait_list_;
   /// The handler, allocated by its own allocator. Null once it has been called or destroyed.
   std::shared_ptr<Handler> handler_;
+  /// This object from suspend() until the handler is taken, and otherwise null. Without this
+  /// reference, a wait that ends in between would destroy its handler on a thread of the library.
+  std::shared_ptr<CompletionHandler> suspended_self_;
   std::exception_ptr start_error_;  // the exception that kept the wait from beginning, or null
 };
 
@@ -315,6 +341,12 @@ template <class L, class Token>
 using IfToken =
     std::enable_if_t<std::is_invocable_v<Token&, std::exception_ptr, std::unique_lock<L>> ||
                      !std::is_invocable_v<Token&, const Error*, std::unique_lock<L>>>;
+
+/// Enables an overload for a token that seems to have both Asio's signature and that of async.hpp.
+template <class L, class Token>
+using IfTakesAnyArguments =
+    std::enable_if_t<std::is_invocable_v<Token&, std::exception_ptr, std::unique_lock<L>>,
+                     IfReceives<L, Token>>;
 
 /// Whether `Token` cannot deliver the two values `(std::exception_ptr, std::unique_lock<L>)`. Asio
 /// then mistakes the token for a handler, although it is not callable. This applies to
@@ -366,6 +398,23 @@ auto async_lock_for(L& lock, const std::chrono::duration<Rep, Period>& limit, To
 template <class L, class Token, class = detail::IfToken<L, Token>>
 auto async_lock(L& lock, Token&& token) {
   return async_lock_for(lock, std::chrono::hours::max(), std::forward<Token>(token));
+}
+
+/// The overload of async_lock_for() for the `self` of async_compose(), which accepts any arguments.
+/// Without this more specialised overload, the call would be ambiguous with that of async.hpp.
+template <class L, class Rep, class Period, template <class...> class Self, class... Parts,
+          class = detail::IfTakesAnyArguments<L, Self<Parts...>>>
+auto async_lock_for(L& lock, const std::chrono::duration<Rep, Period>& limit,
+                    Self<Parts...>&& self) {
+  return detail::net::async_initiate<Self<Parts...>, void(std::exception_ptr, std::unique_lock<L>)>(
+      detail::InitiateLock{}, self, &lock, limit);
+}
+
+/// The overload of async_lock() for the `self` of async_compose().
+template <class L, template <class...> class Self, class... Parts,
+          class = detail::IfTakesAnyArguments<L, Self<Parts...>>>
+auto async_lock(L& lock, Self<Parts...>&& self) {
+  return async_lock_for(lock, std::chrono::hours::max(), std::move(self));
 }
 
 }  // namespace REDIS_LOCK_ASIO_NAME
