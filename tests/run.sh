@@ -13,8 +13,9 @@ cd "$(dirname "$0")/.."
 # stage gcc includes the tests of quick.
 all_stages=(valkey pairwise tsan asan clang gcc)
 # These stages repeat tests of the others in another environment, and run only if they are named.
-longer_stages=(slow valgrind windows systems)
+longer_stages=(slow valgrind windows systems asio)
 source tests/support/install_missing.sh
+source tests/support/unpack_debian.sh
 # The packages that most stages need in addition to test_packages.
 tool_packages=(
   clang libclang-rt-dev lld  # the other compiler, with its sanitizers and linker
@@ -99,6 +100,7 @@ build() {
   fi
   case $preset in
     clang | asan) tests/fetch_hiredis_1.sh || return ;;
+    asio) unpack_debian build/current_asio forky libasio-dev || return ;;
     windows) tests/windows/prepare.sh || return ;;
     systems)
       tests/systems/build.sh
