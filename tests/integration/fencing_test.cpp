@@ -112,8 +112,9 @@ TEST_F(Guarded, ScriptSeesItsKeysAndArgumentsOnly) {
   EXPECT_EQ(lock.guarded_eval("return #KEYS + #ARGV").integer, 0);
 }
 
-TEST_F(Guarded, TakesItsArgumentsInAllFormsOfAVector) {
-  lock.lock();
+template <class L>
+void expect_all_forms_of_a_vector(L&& lock) {
+  const std::lock_guard guard{lock};
   constexpr auto join = "return table.concat(ARGV, ',')";
   std::vector<std::string> both{"a", "b"};
   const std::initializer_list<std::string> list{"a", "b"};
@@ -123,8 +124,32 @@ TEST_F(Guarded, TakesItsArgumentsInAllFormsOfAVector) {
         lock.guarded_eval(join, {}, list), lock.guarded_eval(join, {}, std::ref(both)),
         lock.guarded_eval(join, {}, {"a", "b"}), lock.guarded_eval(join, {}, {{"ax", 1}, both[1]}),
         lock.guarded_eval(join, {}, {both.begin(), both.end()}),
-        std::invoke(&Lock::guarded_eval, lock, join, std::vector<std::string>{}, both)})
+        std::invoke(&std::decay_t<L>::guarded_eval, lock, join, std::vector<std::string>{}, both)})
     EXPECT_EQ(reply.text, "a,b");
+}
+
+TEST_F(Guarded, TakesItsArgumentsInAllFormsOfAVector) {
+  expect_all_forms_of_a_vector(lock);
+  expect_all_forms_of_a_vector(redis_lock::MultiLock{client, {name}});
+}
+
+/// Returns a call of `member` that keeps copies of its parameters, as a queue of tasks does.
+template <class Class, class... Parameters>
+auto stored_call(redis_lock::Reply (Class::*member)(Parameters...),
+                 std::decay_t<Parameters>... copies) {
+  return [member, copies...](Class& object) { return (object.*member)(copies...); };
+}
+
+TEST_F(Guarded, StoredArgumentsKeepTheirValues) {
+  std::vector<std::string> arguments{"first"};
+  const auto under_one = stored_call(&Lock::guarded_eval, "return ARGV[1]", {}, arguments);
+  const auto under_all =
+      stored_call(&redis_lock::MultiLock::guarded_eval, "return ARGV[1]", {}, arguments);
+  arguments.front() = "second";
+  redis_lock::MultiLock locks{client, {name}};
+  const std::lock_guard guard{locks};
+  EXPECT_EQ(under_one(locks.at(name)).text, "first");
+  EXPECT_EQ(under_all(locks).text, "first");
 }
 
 TEST_F(Guarded, SetStoresWithOrWithoutExpiry) {

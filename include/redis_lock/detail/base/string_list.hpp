@@ -1,6 +1,6 @@
 #pragma once
 
-// The parameter type for the keys and the arguments of a guarded script.
+// The parameter type for the keys and the arguments of a MultiLock's guarded script.
 
 #include <cstddef>
 #include <string>
@@ -15,15 +15,15 @@ namespace redis_lock::detail {
 /// constructor for `number` copies of `text`.
 ///
 /// The deprecated overload is a constructor of this class, because a second guarded_eval() would
-/// make `&Lock::guarded_eval` ambiguous in calls of std::async() and std::bind().
-class StringList : private std::vector<std::string> {
+/// make `&MultiLock::guarded_eval` ambiguous in calls of std::async() and std::bind().
+class StringList : public std::vector<std::string> {
   using Strings = std::vector<std::string>;
 
  public:
   using Strings::Strings;
   StringList() = default;
-  /// Refers to `strings`, which must outlive this object.
-  StringList(const Strings& strings) noexcept : borrowed_(&strings) {}
+  /// Copies `strings`, because generic code may store a parameter for a later call.
+  StringList(const Strings& strings) : Strings(strings) {}
   /// Makes `{{number, text}}` a compile error. The inner braces would otherwise create a vector
   /// with `number` copies of the text.
   explicit StringList(std::pair<std::size_t, std::string>) = delete;
@@ -38,11 +38,6 @@ class StringList : private std::vector<std::string> {
   [[deprecated("{number, text} repeats the text: write {std::to_string(number), text}")]]
   StringList(std::size_t count, const std::string& text) : Strings(count, text) {}
   // clang-format on
-
-  [[nodiscard]] const Strings& strings() const noexcept { return borrowed_ ? *borrowed_ : *this; }
-
- private:
-  const Strings* borrowed_ = nullptr;  // null if the base class holds the strings
 };
 
 }  // namespace redis_lock::detail
