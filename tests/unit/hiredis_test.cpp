@@ -232,7 +232,7 @@ TEST_F(Receiving, FreesTheBufferAfterALargeReply) {
   EXPECT_TRUE(take_after(value + "\r\n:1\r\n"));
   EXPECT_TRUE(incoming.text == value);
   EXPECT_TRUE(take_after(""));
-  EXPECT_LT(::sdsalloc(reader.buf), 1000U);
+  EXPECT_LT(sdslen(reader.buf) + sdsavail(reader.buf), 1000U);
   EXPECT_FALSE(has_owner_commands_in_flight(*context));
   EXPECT_TRUE(take_after("+OK\r\n"));
   EXPECT_TRUE(incoming.is_ok());

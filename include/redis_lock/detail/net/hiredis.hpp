@@ -30,6 +30,12 @@
 
 namespace redis_lock::detail {
 
+#ifdef HI_SDS_HDR  // the copy of hiredis in the source of Redis has renamed these functions
+inline std::size_t sdslen(char* text) { return ::hi_sdslen(text); }
+inline std::size_t sdsavail(char* text) { return ::hi_sdsavail(text); }
+inline void sdssetlen(char* text, std::size_t size) { ::hi_sdssetlen(text, size); }
+#endif
+
 /// The deleter of a Context: frees the hiredis context, and closes its socket.
 struct ContextCloser {
   /// The table in which the socket is registered.
@@ -62,7 +68,7 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
 [[nodiscard]] inline Failure failure_of_disconnect(const redisContext& context, std::string text) {
   if (is_plain(context) && system::is_tcp(context.fd)) {
     auto* const buffer = context.reader->buf;  // has no capacity until something has been received
-    if (buffer && ::sdslen(buffer) + ::sdsavail(buffer) == 0)
+    if (buffer && sdslen(buffer) + sdsavail(buffer) == 0)
       text += " (if it expects TLS on this port, use rediss://)";
   }
   return {errc::connection_failed, text, Failure::Kind::transient};

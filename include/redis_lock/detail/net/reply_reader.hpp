@@ -202,7 +202,7 @@ inline void check_size(const redisReader& reader, IncomingReply& incoming) {
 /// Frees the memory of a buffer that has no unread bytes. hiredis does that only when it is fed
 /// again, which on an idle connection may be a minute later. So this feeds one byte, and skips it.
 inline void shrink_buffer(redisReader& reader) {
-  ::sdssetlen(reader.buf, 0);
+  sdssetlen(reader.buf, 0);
   reader.pos = reader.len = 0;
   if (::redisReaderFeed(&reader, "\n", 1) != REDIS_OK) throw std::bad_alloc{};
   reader.pos = reader.len;
@@ -259,7 +259,7 @@ inline void shrink_buffer(redisReader& reader) {
 /// buffers. The library would mistake those replies for its own.
 [[nodiscard]] inline bool has_owner_commands_in_flight(const redisContext& context) {
   const bool is_reading = context.reader->ridx >= 0 && !is_at_push(context);  // partly parsed
-  return ::sdslen(context.obuf) > 0 || has_unparsed_bytes(context) || is_reading;
+  return sdslen(context.obuf) > 0 || has_unparsed_bytes(context) || is_reading;
 }
 
 }  // namespace redis_lock::detail
