@@ -29,7 +29,7 @@
 /// | the lock is acquired | none | holds it |
 /// | the limit has passed | none | empty |
 /// | cancelled, or the lock object is destroyed | `asio::error::operation_aborted` | empty |
-/// | Redis is unreachable, or the lock is over a borrowed context | what lock() throws | empty |
+/// | Redis is unreachable, or the lock uses a borrowed connection | what lock() throws | empty |
 ///
 /// **Cancelling** through the associated cancellation slot works until the handler runs. If the
 /// lock was already granted, it is released. If the execution context is destroyed, its waits are

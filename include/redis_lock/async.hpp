@@ -99,7 +99,7 @@ class Waiting {
 /// **fork().** The child gets no callbacks of its parent's waits.
 ///
 /// Options, stats and events work as with lock(). Throws std::invalid_argument if `done` is null,
-/// or if the lock uses a borrowed context. Throws Error with errc::no_thread if a thread of the
+/// or if the lock uses a borrowed connection. Throws Error with errc::no_thread if a thread of the
 /// Client cannot be started. After an exception, `done` is not called.
 template <class L, class Done, class = detail::IfReceives<L, Done>>
 Waiting async_lock(L& lock, Done done) {

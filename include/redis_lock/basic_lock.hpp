@@ -138,7 +138,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
 
 #ifdef __cpp_lib_jthread
   /// Acquires the lock like lock(), and returns true. If stop is requested first, returns false
-  /// without acquiring the lock. With a borrowed context, a stop request is noticed at the next
+  /// without acquiring the lock. With a borrowed connection, a stop request is noticed at the next
   /// reply, which a working server sends within a second.
   [[nodiscard]] bool lock(std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
     return acquire_unless_stopped("lock", detail::never, token);

@@ -61,7 +61,7 @@ template <class L, class Rep, class Period, class Post>
 ///
 /// Awaiting it yields a guard that holds the lock. The guard is empty if the lock object is
 /// destroyed during the wait. Throws what lock() throws, and std::invalid_argument if the lock uses
-/// a borrowed context.
+/// a borrowed connection.
 ///
 /// Destroying the coroutine cancels the wait, and `post` is not called afterwards. Destroy the
 /// coroutine only on its event loop. While the coroutine runs after being given the lock, ~Lock()

@@ -177,7 +177,7 @@ TEST_F(AsioLock, RefusesBadInputByName) {
   Lock borrowed{connection.get(), name};
   async_lock(borrowed, handler());
   EXPECT_THAT(message_of([this] { return context.run(); }),
-              ::testing::HasSubstr("lock must not be over a borrowed context"));
+              ::testing::HasSubstr("lock must not be over a borrowed connection"));
 }
 
 /// Each class takes the same tokens.

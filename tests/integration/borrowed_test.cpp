@@ -161,6 +161,18 @@ TEST_F(MisusedContext, WithAPartOfAReplyIsRefused) {
   }
 }
 
+TEST_F(MisusedContext, GetsAnErrorThatNamesTheRemedy) {
+  connect();
+  Lock lock{context.get(), name};
+  const auto message = [&] { return message_of<Error>([&] { return lock.try_lock(); }); };
+  redisAppendCommand(context.get(), "QUIT");
+  EXPECT_THAT(message(), ::testing::HasSubstr("read them with redisGetReply()"));
+  for (void* reply = nullptr; redisGetReply(context.get(), &reply) == REDIS_OK;)
+    freeReplyObject(reply);
+  EXPECT_THAT(message(), AllOf(::testing::HasSubstr("context->err"),
+                               ::testing::HasSubstr("call redisReconnect()")));
+}
+
 TEST_F(MisusedContext, InsideMultiIsRefusedAndNothingRuns) {
   for (const auto lease : {milliseconds{60s}, redis_lock::no_expiry}) {
     connect();
@@ -182,7 +194,7 @@ TEST_F(MisusedContext, WithRepliesUnderWayTakesNothing) {
       for (int i = 0; i < count; ++i) send(reply);
       Lock lock{context.get(), name, leased_for(redis_lock::no_expiry)};
       EXPECT_THAT(message_of<Error>([&] { return lock.try_lock(); }),
-                  ::testing::HasSubstr("replies of its owner under way"));
+                  ::testing::HasSubstr("had unread replies to your own commands"));
       EXPECT_FALSE(lock.owns_lock());
       EXPECT_EQ(redis.string("GET", key).value_or(""), is_held ? "somebody" : "");
       // The next command of the owner fails, rather than getting a reply to another one.

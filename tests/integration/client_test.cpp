@@ -181,6 +181,17 @@ TEST(PlainClientOfATlsPort, GetsAHintToUseRediss) {
               HasSubstr("(if it expects TLS on this port, use rediss://)"));
 }
 
+TEST(PlainClientOfATlsPort, IsNotAdvisedToUseAUriForABorrowedConnection) {
+  const FakeServer alerting{FakeServer::always(std::string("\x15\x03\x01\0\x02\x02\x46", 7))};
+  const FakeServer closing{[](std::string&) { return std::optional<std::string>{}; }};
+  for (const auto* server : {&alerting, &closing}) {
+    const auto context = connect_hiredis(server->endpoint());
+    Lock lock{context.get(), "x"};
+    EXPECT_THAT(message_of<Error>([&] { return lock.try_lock(); }),
+                AllOf(HasSubstr("use redisInitiateSSL()"), Not(HasSubstr("rediss"))));
+  }
+}
+
 TEST(PlainClientOfATlsPort, GetsNoTlsHintIfTheServerHasReplied) {
   Endpoint at;
   at.port = 0;

@@ -71,11 +71,13 @@ class BorrowedConnection final : public Connection {
   static redisContext& require_idle(redisContext& context) {
     if (context.err) {
       throw Failure{errc::connection_failed,
-                    "the borrowed context has failed before: " + std::string(context.errstr)};
+                    "the borrowed connection is broken (context->err is set: " +
+                        std::string(context.errstr) + "): call redisReconnect() first"};
     }
     if (has_owner_commands_in_flight(context)) {
       throw Failure{errc::protocol_error,
-                    "the borrowed context has commands of its owner under way"};
+                    "the borrowed connection has unread replies to your own commands: read them "
+                    "with redisGetReply() before you use the lock"};
     }
     return context;
   }
@@ -115,7 +117,7 @@ class BorrowedConnection final : public Connection {
     if (first.kind == Reply::Kind::string && first.text == marker) return;
     needs_undo_ = true;
     if (first.kind == Reply::Kind::status && first.text == "QUEUED") {
-      throw Failure{errc::protocol_error, "the borrowed context is inside MULTI"};
+      throw Failure{errc::protocol_error, "the borrowed connection is inside MULTI"};
     }
     throw drain_after(first, marker, commands.size(), deadline);
   }
@@ -142,12 +144,21 @@ class BorrowedConnection final : public Connection {
     }
     if (has_marker || !names_echo) mark_unusable();
     if (!has_marker) return failure_of(first);
-    return {errc::protocol_error, "the borrowed context has replies of its owner under way"};
+    return {errc::protocol_error,
+            "the borrowed connection had unread replies to your own commands, and is now shut "
+            "down: call redisReconnect()"};
   }
 
-  /// Blocks until the next reply has arrived.
-  [[nodiscard]] Reply read_reply(Time deadline) {
+  /// Blocks until the next reply has arrived. A borrowed connection has no URI, so a failure that
+  /// advises TLS names the function of hiredis instead of the scheme.
+  [[nodiscard]] Reply read_reply(Time deadline) try {
     return std::move(detail::receive(*context_, incoming_, {deadline, /*polls_before_read=*/true}));
+  } catch (const Failure& failure) {
+    constexpr std::string_view scheme{"rediss://"};
+    std::string text = failure.what();
+    const auto found = text.find(scheme);
+    if (found == text.npos) throw;
+    throw failure.with_message(text.replace(found, scheme.size(), "redisInitiateSSL()"));
   }
 
   /// Returns whether the error message `text` contains "echo". The comparison ignores the case of

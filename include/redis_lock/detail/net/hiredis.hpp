@@ -269,7 +269,7 @@ inline void poison(redisContext& context) noexcept {
 
 /// Returns the name of a borrowed context for error messages, with its server if hiredis knows it.
 [[nodiscard]] inline std::string text_of(const redisContext& context) {
-  std::string text = "borrowed context";
+  std::string text = "borrowed connection";
   if (context.unix_sock.path) return text + " to " + context.unix_sock.path;
   if (!context.tcp.host) return text;
   return text + " to " +

@@ -210,7 +210,7 @@ inline void validate_namespace(std::string_view name) {
             "key_prefix: the lock would have the key of a SharedLock or Semaphore");
   }
   require(!options.deferred_unlock || !is_borrowed,
-          "deferred_unlock is not possible over a borrowed context");
+          "deferred_unlock is not possible over a borrowed connection");
   if (options.fencing) {
     require(options.fence_prefix != options.signal_prefix &&
                 !begins_with(options.fence_prefix, options.key_prefix),
@@ -223,7 +223,7 @@ inline void validate_namespace(std::string_view name) {
   if (options.auto_renewal) {
     require(options.expire != no_expiry, "auto_renewal needs an expire that is not no_expiry");
     require(!is_borrowed,
-            "auto_renewal is not possible over a borrowed context: start from "
+            "auto_renewal is not possible over a borrowed connection: start from "
             "Options::without_renewal()");
   }
   if (options.expire != no_expiry) options.expire = clamp_duration(options.expire);
