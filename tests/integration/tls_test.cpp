@@ -410,6 +410,45 @@ TEST_F(TlsBorrowed, LocksWaitsAndUnlocks) {
   EXPECT_NE(context->flags & REDIS_BLOCK, 0);
 }
 
+/// A borrowed connection whose owner has configured the OpenSSL session.
+class TlsBorrowedSession : public TlsBorrowed {
+ protected:
+  void SetUp() override {
+    const std::unique_ptr<SSL_CTX, decltype(&::SSL_CTX_free)> own_settings{
+        ::SSL_CTX_new(::TLS_client_method()), ::SSL_CTX_free};
+    session = ::SSL_new(own_settings.get());
+    ::SSL_set_read_ahead(session, 1);
+    ::SSL_set_default_read_buffer_len(session, 1 << 20);
+    context.reset(redisConnect("127.0.0.1", server.endpoint().port));
+    ASSERT_EQ(redisInitiateSSL(context.get(), session), REDIS_OK);
+  }
+
+  SSL* session = nullptr;  // owned by the context
+};
+
+TEST_F(TlsBorrowedSession, IgnoresAnOldErrorInTheQueueOfOpenssl) {
+  // This build clears the queue before each read, so the error is added during the read.
+  ::BIO_set_callback_ex(
+      ::SSL_get_rbio(session),
+      [](BIO*, int, const char*, std::size_t, int, long, int result, std::size_t*) -> long {
+        if (result < 0) ERR_raise(ERR_LIB_USER, 1);
+        return result;
+      });
+  redis.command("SET", "lock:x", "somebody");
+  EXPECT_FALSE(Lock(context.get(), "x").try_lock_for(100ms));
+  EXPECT_TRUE(answers());
+  ::ERR_clear_error();
+}
+
+TEST_F(TlsBorrowedSession, FindsTheRecordsThatOpensslHasReadAhead) {
+  Lock lock{context.get(), "x"};
+  for (int i = 0; i < 100; ++i) {
+    const std::lock_guard guard{lock};
+    EXPECT_EQ(lock.guarded_eval("return string.rep('x', 50000)").text.size(), 50'000U);
+  }
+  EXPECT_TRUE(answers());
+}
+
 TEST_F(TlsBorrowed, IsUnusableAfterALostReply) {
   Lock lock{context.get(), "x"};
   lock.lock();

@@ -59,8 +59,8 @@ class BorrowedConnection final : public Connection {
       : Connection(context, timeout_or(owners_timeout, Endpoint{}.retry_for)),
         least_timeout_(timeout_or(owners_timeout, Endpoint{}.command_timeout)) {
     begin_operation(operation);
-    // Usually only poll() blocks, so the socket needs no timeouts. But OpenSSL blocks until it has
-    // a whole record, and on some systems send() blocks until the socket has room.
+    // Usually only poll() blocks, so the socket needs no timeouts. But a write through OpenSSL
+    // blocks until the socket has room, and on some systems so does send().
     if (is_plain(context) && system::uses_blocking_sockets) return;
     timeouts_to_restore_ = {owners_timeout, system::timeout_of(context.fd, SO_SNDTIMEO)};
     const auto left = time_until(operation.deadline, Time::clock::now());

@@ -166,7 +166,7 @@ template <class Call>
 void call_hiredis(redisContext& context, const Call& call) {
   const SigpipeBlock sigpipe;
   // Do not hold off fork() for a borrowed context, which blocks inside OpenSSL until the server
-  // replies.
+  // reads.
   std::optional<OpensslCall> no_fork;
   if ((context.flags & REDIS_BLOCK) == 0) no_fork.emplace();
   clear_openssl_errors();
@@ -228,6 +228,32 @@ inline void read_by_hiredis(redisContext& context) {
   if (!is_plain(context)) return call_hiredis(context, [&] { return ::redisBufferRead(&context); });
   errno = 0;
   if (::redisBufferRead(&context) != REDIS_OK) throw failure_of(context, errno);
+}
+
+/// Reads once from a borrowed context that uses TLS, without blocking. Returns whether any bytes
+/// were read. Throws Failure.
+[[nodiscard]] inline bool try_read_borrowed_tls(redisContext& context) {
+  const PthreadCancelGuard no_cancellation;
+  const auto set_blocking = [&](bool blocks) {
+    system::set_blocking(context.fd, blocks);
+    context.flags = blocks ? context.flags | REDIS_BLOCK : context.flags & ~REDIS_BLOCK;
+  };
+  const auto unparsed = context.reader->len - context.reader->pos;
+  call_hiredis(context, [&] {
+    set_blocking(false);
+    errno = 0;
+    const int result = ::redisBufferRead(&context);
+    const int error = errno;
+    set_blocking(true);
+    errno = error;
+    if (context.err != REDIS_ERR_IO || !is_timeout(error)) return result;
+    // If the application has left an error in OpenSSL's queue, hiredis mistakes an empty socket for
+    // a failure. A build without REDIS_LOCK_TLS cannot clear that queue.
+    context.err = 0;
+    context.errstr[0] = '\0';
+    return REDIS_OK;
+  });
+  return context.reader->len - context.reader->pos > unparsed;
 }
 
 /// Reads the bytes that have arrived on a connection that the library owns, without blocking.
