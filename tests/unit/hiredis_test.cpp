@@ -98,6 +98,17 @@ TEST_F(Sending, KeepsTheOrderAfterAPartialWrite) {
   EXPECT_TRUE(got == expected);
 }
 
+TEST_F(Sending, ContinuesAfterAPause) {
+  const std::string bytes(1 << 20, 'x');
+  const std::jthread peer{[&] {
+    await_sleep();  // the socket is full
+    for (auto part = bytes; system::recv(sockets.peer(), part.data(), part.size(), 0) > 0;) {
+    }
+  }};
+  EXPECT_NO_THROW(send_bytes(*context, incoming, bytes, Time::clock::now() - 1s));
+  system::shut_down(context->fd);
+}
+
 TEST_F(Sending, ToAPeerThatNeverReadsTimesOut) {
   set_timeout(SO_SNDTIMEO, 10ms);
   const auto failure = failure_of_run([&] {
@@ -264,6 +275,57 @@ TEST_F(Receiving, TimesOutAtTheDeadlineNotBefore) {
     EXPECT_TRUE(failure.is_transient());
     sockets.peer_sends("+O");  // which does not move the next deadline
   }
+}
+
+TEST_F(Receiving, TimesOutAfterAPauseIfTheServerTricklesBytes) {
+  ReplyWait wait{Time::clock::now() - 1s, true, 20ms};
+  const auto failure = failure_of_run([&] {
+    return eventually([&] {
+      sockets.peer_sends("+");
+      read_more(*context, wait);
+      return false;
+    });
+  });
+  EXPECT_EQ(failure.code(), errc::timed_out);
+  EXPECT_TRUE(has_unparsed_bytes(*context)) << "the bytes that had arrived were read";
+}
+
+TEST_F(Receiving, DoesNotMistakeAnEarlierAbortByTheMonitorForAPause) {
+  struct Monitor final : MonitoredWait {
+    bool do_begin(std::string_view, milliseconds) noexcept override { return true; }
+    void do_end() noexcept override {}
+    Time do_may_stay_blocked_until(Time) const noexcept override { return until; }
+    Time until{4s};
+  } monitor;
+  ReplyWait wait{never, true, 1s};
+  wait.monitored_wait = &monitor;
+  wait.on_timer(*context, Time{1s});
+  monitor.until = Time{2s};
+  EXPECT_THROW(wait.on_timer(*context, Time{4s}), Failure);
+}
+
+// A batch of renewals gets no extra time after a pause, so one step must read all of its replies.
+TEST(NonBlockingExchange, ReadsAllRepliesThatHaveArrived) {
+  SocketPair pair;
+  Connection connection{over(pair), redis_lock::Endpoint{}};
+  const auto first = connection.send("x", 1500, Time::clock::now());
+  std::string bytes;
+  for (int i = 0; i < 1500; ++i) bytes += ":1\r\n";
+  pair.peer_sends(bytes);
+  ASSERT_TRUE(wait_until_ready(connection.socket(), POLLIN, never));
+  Replies replies;
+  EXPECT_TRUE(connection.advance_exchange(first, replies));
+}
+
+TEST(GraceAfterAPause, IsAsLongAsTheDelayAndIsGivenOnceForEachTimeout) {
+  Grace grace;
+  const Time first{1h}, second{2h};
+  EXPECT_FALSE(grace.has_expired(first, first + 5ms, 1s));
+  EXPECT_EQ(grace.extend(first), first + 10ms);
+  EXPECT_TRUE(grace.has_expired(first, first + 10ms, 1s));
+  EXPECT_FALSE(grace.has_expired(second, second + 60s, 1s));
+  EXPECT_TRUE(grace.has_expired(second, second + 60s, 0s));
+  EXPECT_TRUE(grace.has_expired(second, second + 61s, 1s));
 }
 
 #ifndef _WIN32  // where no socket of the library waits by itself

@@ -84,6 +84,28 @@ template <class Rep, class Period>
   return end == never ? milliseconds::max() : std::chrono::ceil<milliseconds>(end - Time{});
 }
 
+/// Extra time for a wait on the network that notices its timeout late.
+///
+/// If the process was paused, the reply may be in the socket, or the request may only just have
+/// been sent. So the wait continues for as long as it has overslept. Each timeout is extended only
+/// once, so that a server that trickles bytes still times out. A lease never gets extra time.
+class Grace {
+ public:
+  /// Returns whether a wait that times out at `timeout` must end `now`. The first call after
+  /// `timeout` begins the extra time, which lasts for `limit` at most.
+  [[nodiscard]] bool has_expired(Time timeout, Time now, milliseconds limit) {
+    if (limit == limit.zero()) return now >= timeout;
+    if (end_ < timeout && timeout < now)
+      end_ = after(now, std::min(limit, std::chrono::ceil<milliseconds>(now - timeout)));
+    return now >= extend(timeout);
+  }
+  /// Returns `timeout`, or the end of its extra time if that has begun.
+  [[nodiscard]] Time extend(Time timeout) const noexcept { return std::max(timeout, end_); }
+
+ private:
+  Time end_{};  // the end of the latest extra time
+};
+
 /// Clamps `time` to a range that is safe for std::condition_variable::wait_until(). That function
 /// converts between clocks, which would overflow for Time::min() and Time::max().
 [[nodiscard]] inline Time clamp_for_wait(Time time) {

@@ -113,13 +113,14 @@ class BorrowedConnection final : public Connection {
     const auto marker = unique_echo_marker();
     send_bytes(*context_, incoming_, Commands{}.add({"ECHO", marker}).bytes() + commands.bytes(),
                deadline);
-    const auto first = read_reply(deadline);
+    ReplyWait wait{deadline, /*polls_before_read=*/true, least_timeout_};
+    const auto first = read_reply(wait);
     if (first.kind == Reply::Kind::string && first.text == marker) return;
     needs_undo_ = true;
     if (first.kind == Reply::Kind::status && first.text == "QUEUED") {
       throw Failure{errc::protocol_error, "the borrowed connection is inside MULTI"};
     }
-    throw drain_after(first, marker, commands.size(), deadline);
+    throw drain_after(first, marker, commands.size(), wait);
   }
 
   /// Reads the remaining replies after `first` has arrived instead of the `marker`, and returns the
@@ -129,15 +130,15 @@ class BorrowedConnection final : public Connection {
   /// stays usable. An error such as NOAUTH or BUSY can also be a late reply to the owner. A reply
   /// to the library may then still be on its way, so the context becomes unusable.
   [[nodiscard]] Failure drain_after(const Reply& first, const std::string& marker,
-                                    std::size_t count, Time deadline) {
+                                    std::size_t count, ReplyWait& wait) {
     const bool names_echo = first.is_error() && mentions_echo(first.text);
     const bool may_refuse_echo =
         names_echo || (first.is_error() && classify_error(first.text) != ErrorClass::final);
     bool has_marker = false;
     try {
       for (std::size_t i = 0; !has_marker && (!may_refuse_echo || i < count); ++i)
-        has_marker = read_reply(deadline).text == marker;
-      for (std::size_t i = 0; has_marker && i < count; ++i) (void)read_reply(deadline);
+        has_marker = read_reply(wait).text == marker;
+      for (std::size_t i = 0; has_marker && i < count; ++i) (void)read_reply(wait);
       mark_all_received();
     } catch (const Failure&) {  // a server disconnects after some errors, such as DENIED
       if (!first.is_error()) throw;
@@ -151,8 +152,9 @@ class BorrowedConnection final : public Connection {
 
   /// Blocks until the next reply has arrived. A borrowed connection has no URI, so a failure that
   /// advises TLS names the function of hiredis instead of the scheme.
-  [[nodiscard]] Reply read_reply(Time deadline) try {
-    return std::move(detail::receive(*context_, incoming_, {deadline, /*polls_before_read=*/true}));
+  [[nodiscard]] Reply read_reply(ReplyWait& wait) try {
+    while (!take_reply(*context_, incoming_)) read_more(*context_, wait);
+    return std::move(incoming_);
   } catch (const Failure& failure) {
     constexpr std::string_view scheme{"rediss://"};
     std::string text = failure.what();

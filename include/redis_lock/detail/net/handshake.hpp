@@ -224,22 +224,28 @@ class TlsHandshake : Pinned {
   }
 
   /// Does as much as is possible without blocking. Returns whether the connection is ready for
-  /// commands. Throws Failure.
-  [[nodiscard]] bool advance() {
+  /// commands. `grace_limit` is the most extra time after a pause: see Grace. Throws Failure.
+  [[nodiscard]] bool advance(milliseconds grace_limit) {
     const OpensslCall no_fork;
-    return (is_handshake_done_ || advance_handshake()) && (has_sent_ping_ || send_ping()) &&
-           read_ping_reply();
+    if ((is_handshake_done_ || advance_handshake()) && (has_sent_ping_ || send_ping()) &&
+        read_ping_reply())
+      return true;
+    if (!grace_.has_expired(step_deadline_, Time::clock::now(), grace_limit)) return false;
+    throw Failure{errc::timed_out,
+                  "TLS: no answer to the handshake within the timeout; does the server speak TLS "
+                  "on this port?",
+                  Failure::Kind::transient};
   }
   /// Returns the socket, with the event to wait for before the next advance().
   [[nodiscard]] pollfd polled() const noexcept { return {context_.fd, poll_events_, 0}; }
 
   /// Returns the time at which the current step times out.
-  [[nodiscard]] Time due() const noexcept { return step_deadline_; }
+  [[nodiscard]] Time due() const noexcept { return grace_.extend(step_deadline_); }
 
  private:
   /// Runs the OpenSSL function `call()`, and stores its result and errno in last_result_ and
   /// last_errno_. Returns true if it has finished, successfully or not, and false if it must be
-  /// repeated when the socket is ready. Throws timed_out if the step's deadline has passed.
+  /// repeated when the socket is ready.
   template <class Call>
   [[nodiscard]] bool try_openssl_call(const Call& call) {
     const SigpipeBlock sigpipe;
@@ -253,11 +259,7 @@ class TlsHandshake : Pinned {
       case SSL_ERROR_WANT_WRITE: poll_events_ = POLLOUT; break;
       default: return true;
     }
-    if (Time::clock::now() < step_deadline_) return false;
-    throw Failure{errc::timed_out,
-                  "TLS: no answer to the handshake within the timeout; does the server speak TLS "
-                  "on this port?",
-                  Failure::Kind::transient};
+    return false;
   }
 
   /// Advances the handshake, and returns whether it is complete. Throws Failure.
@@ -287,7 +289,7 @@ class TlsHandshake : Pinned {
   }
   /// Reads the reply to the PING without blocking, and returns false while it is incomplete.
   /// Returns true for a status, for NOAUTH, and for an error that refuses only PING. Throws Failure
-  /// for any other reply, a disconnect or a timeout.
+  /// for any other reply or a disconnect.
   [[nodiscard]] bool read_ping_reply() {
     while (ping_reply_.find('\n') == ping_reply_.npos && ping_reply_.size() < 4096) {
       std::array<char, 512> part;
@@ -318,6 +320,7 @@ class TlsHandshake : Pinned {
   std::string ping_reply_;  // the reply to the PING, as far as it has arrived
   short poll_events_ = POLLOUT;
   Time step_deadline_;
+  Grace grace_;
   int last_result_ = 0, last_errno_ = 0;  // the result and errno of the latest OpenSSL call
 };
 
@@ -348,7 +351,7 @@ struct TlsSettings {};
 struct TlsHandshake : Pinned {
   TlsHandshake(redisContext&, const Endpoint&, const TlsSettings&) {}
 
-  [[nodiscard]] static bool advance() { return true; }
+  [[nodiscard]] static bool advance(milliseconds) { return true; }
 
   [[nodiscard]] static pollfd polled() noexcept { return {}; }
 

@@ -160,6 +160,15 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
   }
 }
 
+/// Blocks until `socket` has room for more bytes, and returns true. Returns false at the deadline.
+/// All waits of one request must share `grace`.
+[[nodiscard]] inline bool wait_until_writable(system::Socket socket, Time deadline, Grace& grace) {
+  while (!wait_until_ready(socket, POLLOUT, grace.extend(deadline))) {
+    if (grace.has_expired(deadline, Time::clock::now(), Endpoint{}.command_timeout)) return false;
+  }
+  return true;
+}
+
 /// Runs `call()`, a hiredis function that may write to the socket, with SIGPIPE blocked. With TLS,
 /// even a read may write. Throws Failure if the function fails.
 template <class Call>
@@ -196,8 +205,9 @@ inline bool flush_hiredis(redisContext& context) {
 /// Sends all the bytes through hiredis. Throws timed_out at the deadline.
 inline void send_through_hiredis(redisContext& context, std::string_view bytes, Time deadline) {
   append_to_hiredis(context, bytes);
+  Grace grace;
   while (!flush_hiredis(context)) {
-    if (!wait_until_ready(context.fd, POLLOUT, deadline)) throw reply_timeout_failure();
+    if (!wait_until_writable(context.fd, deadline, grace)) throw reply_timeout_failure();
   }
 }
 

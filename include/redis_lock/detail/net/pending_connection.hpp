@@ -147,7 +147,7 @@ class PendingConnection : Pinned {
       if (state_ == State::resolving) continue_resolving();
       if (state_ == State::connecting) continue_connecting();
       if (state_ == State::loading_auth) continue_loading_auth();
-      if (state_ == State::tls_handshake && handshake_->advance()) begin_setup();
+      if (state_ == State::tls_handshake && handshake_->advance(grace_limit())) begin_setup();
       if (state_ == State::setup && connection_->has_pending_replies()) read_setup_replies();
     } catch (const Failure& failure) {
       if (is_from_earlier_caller_ || state_ == State::finding) throw;
@@ -165,14 +165,25 @@ class PendingConnection : Pinned {
   /// Returns what the current step has to wait for, and until when.
   [[nodiscard]] StepWait current_step_wait() const {
     switch (state_) {
-      case State::finding: return {step_deadline_, discovery_query_.get()};
+      case State::finding: return {grace_.extend(step_deadline_), discovery_query_.get()};
       case State::resolving: return {host_lookup_.due, host_lookup_.running_lookup.get()};
       case State::connecting:
         return {socket_connector_->due(), nullptr, socket_connector_->polled()};
-      case State::loading_auth: return {step_deadline_, auth_load_.get()};
+      case State::loading_auth: return {grace_.extend(step_deadline_), auth_load_.get()};
       case State::tls_handshake: return {handshake_->due(), nullptr, {handshake_->polled()}};
-      default: return {step_deadline_, nullptr, {connection_->polled()}};
+      default: return {grace_.extend(step_deadline_), nullptr, {connection_->polled()}};
     }
+  }
+
+  /// Returns the most extra time that a step gets after a pause. There is none after the caller's
+  /// deadline, which would otherwise hide that the server has timed out. A connection that an
+  /// earlier caller has left is late because nobody has advanced it, and is quicker to replace.
+  [[nodiscard]] milliseconds grace_limit() const {
+    if (is_from_earlier_caller_ || Time::clock::now() >= deadline_) return milliseconds::zero();
+    return topology_.endpoint().command_timeout;
+  }
+  [[nodiscard]] bool has_step_timed_out() {
+    return grace_.has_expired(step_deadline_, Time::clock::now(), grace_limit());
   }
 
   /// Returns whether `failure` should be retried even if it is final, because a retry reloads the
@@ -208,7 +219,7 @@ class PendingConnection : Pinned {
       discovery_query_ = topology_.discover_if_needed(slot_);
     }
     if (discovery_query_ && !discovery_query_->has_ended()) {
-      if (Time::clock::now() < step_deadline_) return false;
+      if (!has_step_timed_out()) return false;
       throw topology_.discovery_timeout_failure();
     }
     if (discovery_query_) discovery_query_->expect_success();
@@ -286,7 +297,7 @@ class PendingConnection : Pinned {
   void continue_loading_auth() {
     if (!auth_load_) return begin_setup();
     if (!auth_load_->has_ended()) {
-      if (Time::clock::now() < step_deadline_) return;
+      if (!has_step_timed_out()) return;
       throw Failure{errc::timed_out, "certificates and credentials were not there in time",
                     Failure::Kind::transient};
     }
@@ -329,7 +340,7 @@ class PendingConnection : Pinned {
   /// them, and sends the next command of the IdentityCheck if there is one. Throws Failure.
   void read_setup_replies() {
     if (!connection_->advance_exchange(first_reply_number_, replies_)) {
-      if (Time::clock::now() < step_deadline_) return;
+      if (!has_step_timed_out()) return;
       throw reply_timeout_failure();
     }
     record_round_trip();
@@ -377,6 +388,7 @@ class PendingConnection : Pinned {
   const Time created_at_ = Time::clock::now();
   State state_ = State::finding;
   Time step_deadline_ = after(created_at_, max_connect_time(topology_.endpoint()));
+  Grace grace_;
   /// When the latest connect or request began.
   Time request_sent_at_{};
   /// The longest round trip so far, including the TCP connect.

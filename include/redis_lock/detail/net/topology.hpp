@@ -165,9 +165,16 @@ class Topology : Pinned {
     std::unique_lock guard{mutex_};
     const auto earlier = discovery_query_;  // a query that is already running may return an old map
     guard.unlock();
-    if (earlier && !earlier->wait_until(deadline)) throw discovery_timeout_failure();
+    Grace grace;
+    const auto await = [&](BackgroundTask& query) {
+      while (!query.wait_until(grace.extend(deadline))) {
+        if (grace.has_expired(deadline, Time::clock::now(), endpoint_.command_timeout))
+          throw discovery_timeout_failure();
+      }
+    };
+    if (earlier) await(*earlier);
     const auto question = start_discovery();
-    if (!question->wait_until(deadline)) throw discovery_timeout_failure();
+    await(*question);
     question->expect_success();
     guard.lock();
     return masters_.map;

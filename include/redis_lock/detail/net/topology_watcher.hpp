@@ -61,7 +61,8 @@ class DiscoveryListener final : public Loop::Job {
         send_query(now);
       }
       if (connection_)
-        return loop_.schedule_when_ready(*this, {connection_->polled()}, next_run_at_);
+        return loop_.schedule_when_ready(*this, {connection_->polled()},
+                                         grace_.extend(next_run_at_));
     } catch (const std::exception&) {  // the server is unreachable, or out of memory
       give_up();
       if (is_cluster_) ++server_index_;
@@ -122,7 +123,7 @@ class DiscoveryListener final : public Loop::Job {
       next_run_at_ =
           is_subscribed ? never : after(now, is_cluster_ ? max_poll_interval : min_poll_interval);
     } else {
-      if (now < next_run_at_) return;
+      if (!grace_.has_expired(next_run_at_, now, connection_->command_timeout())) return;
       throw reply_timeout_failure();
     }
     const auto& sentinel = topology_.endpoint().sentinel;
@@ -150,6 +151,7 @@ class DiscoveryListener final : public Loop::Job {
   Time last_query_at_ = Time::clock::now();
   /// When the pending replies time out or, if there are none, when the next query is due.
   Time next_run_at_ = is_cluster_ ? last_query_at_ + max_poll_interval : last_query_at_;
+  Grace grace_;
   Backoff backoff_{milliseconds{100}, max_poll_interval};  // the back-off after failures
 };
 

@@ -189,7 +189,8 @@ class NodeChannel {
     }
     if (requests_.empty()) return reconnect_deadline_ == Time::min() ? never : reconnect_deadline_;
     return std::min({blpop_timers_.nudge_timer.at, blpop_timers_.keep_alive_at,
-                     oldest_request_deadline(is_reply_overdue_)});
+                     is_reply_overdue_ ? grace_.extend(oldest_request_deadline(true))
+                                       : oldest_request_deadline(false)});
   } catch (const Failure& why) {
     fail_and_disconnect(why);
     return Time::min();
@@ -210,7 +211,10 @@ class NodeChannel {
     if (requests_.size() == unsent_count_) return;
     if (!connection_->is_in_sync()) throw Failure{errc::connection_failed, "out of memory"};
     if (connection_->has_unsent()) connection_->flush();
-    if (wake_caller_ || std::exchange(is_socket_ready, false)) connection_->receive();
+    // If this process was paused, a reply may have arrived that poll() has not reported.
+    if (wake_caller_ || std::exchange(is_socket_ready, false) ||
+        Time::clock::now() >= oldest_request_deadline(false))
+      connection_->receive();
     const auto now = Time::clock::now();
     while (requests_.size() > unsent_count_) {
       auto& first = requests_.front();
@@ -498,10 +502,10 @@ class NodeChannel {
     connection_->on_timer(blpop_timers_, now);
     if (now < oldest_request_deadline(false)) return;
     const bool was_silent = std::exchange(is_reply_overdue_, true);
-    has_timed_out_ = has_timed_out_ || now >= oldest_request_deadline(true);
-    if (now >= oldest_request_deadline(true))
-      return fail_pending_requests(
-          {errc::timed_out, "no answer within the timeout", Failure::Kind::transient});
+    if (grace_.has_expired(oldest_request_deadline(true), now, min_request_timeout_)) {
+      has_timed_out_ = true;
+      return fail_pending_requests(reply_timeout_failure());
+    }
     if (was_silent) return;
     for (const auto& each : requests_) {
       if (each.is_result_wanted) each.lease->quorum.on_overdue(node_index_);
@@ -554,6 +558,7 @@ class NodeChannel {
   /// A request has timed out. Only the releases that undo it may still go out on this connection.
   bool has_timed_out_ = false;
   milliseconds reply_timeout_{};
+  Grace grace_;
   ReplyWait blpop_timers_{never};      // the timers of a pending BLPOP: nudge and keep-alive
   unsigned consecutive_failures_ = 0;  // the number of consecutive failures
 };

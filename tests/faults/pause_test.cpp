@@ -1,0 +1,103 @@
+// A process that is paused beyond its timeouts, while Redis replies in time.
+
+#include <csignal>
+
+#include "faults.hpp"
+#include "support/await_sleep.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+class PausedProcess : public ::testing::Test {
+ protected:
+  static constexpr auto timeout = 1000ms;  // the default command_timeout
+
+  /// Runs `work` in a child, and expects it to return true. The proxy holds back `command` until
+  /// the child is paused. The child resumes long after its timeout.
+  template <class Work>
+  void expect_success_across_pause(const std::string& command, const Work& work) {
+    proxy.hold(command);
+    Child child{[&] {
+      std::signal(SIGCONT, [](int) {});  // makes poll() return without reporting the socket
+      return work() ? 0 : 1;
+    }};
+    ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+    child.pause();
+    proxy.deliver_held();
+    std::this_thread::sleep_for(2 * timeout);
+    child.resume();
+    EXPECT_EQ(end_of(child), exit_with(0));
+  }
+
+  [[nodiscard]] auto borrow() const {
+    auto context = connect_hiredis(proxy.endpoint());
+    system::set_timeouts(context->fd, {system::to_timeout(timeout), system::to_timeout(timeout)});
+    return context;
+  }
+
+  RedisServer server;
+  Proxy proxy{server.endpoint(), Transport::tcp};
+};
+
+TEST_F(PausedProcess, ReadsALargeReplyToAGuardedWrite) {
+  Lock{server.endpoint(), "other"}.lock();  // loads the scripts, so that only the write needs EVAL
+  expect_success_across_pause("EVAL", [&] {
+    Lock lock{proxy.endpoint(), "job"};
+    lock.lock();
+    return lock.guarded_eval("return string.rep('x', 500000)").text.size() == 500'000;
+  });
+}
+
+TEST_F(PausedProcess, KeepsItsBorrowedConnection) {
+  for (const auto* const command : {"ECHO", "SET"}) {
+    expect_success_across_pause(command, [&] {
+      const auto context = borrow();
+      return Lock{context.get(), "job"}.try_lock() && context->err == 0;
+    });
+  }
+}
+
+TEST_F(PausedProcess, DoesNotTrustAGrantThatHasExpired) {
+  expect_success_across_pause("SET", [&] {
+    const auto context = borrow();
+    Lock lock{context.get(), "job", leased_for(timeout)};
+    lock.lock();
+    return lock.owner() == lock.id() || !lock.owns_lock();
+  });
+}
+
+TEST_F(PausedProcess, CountsTheReplyOfAQuorumNode) {
+  const RedisServer second;
+  expect_success_across_pause("SET", [&] {
+    redis_lock::QuorumLock lock{{proxy.endpoint(), second.endpoint(), "unix:///nonexistent/socket"},
+                                "job"};
+    return lock.try_lock();
+  });
+  EXPECT_EQ(proxy.seen("SET"), 1);
+}
+
+TEST_F(PausedProcess, WaitsForTheThreadThatPreparesItsConnection) {
+  Shared<std::atomic<bool>> is_loading;
+  Child child{[&] {
+    auto endpoint = server.endpoint();
+    endpoint.connect_timeout = timeout / 2;
+    endpoint.retry_for = 0ms;
+    endpoint.credentials = [&] {
+      await_sleep();
+      *is_loading = true;
+      (void)eventually([&] { return !*is_loading; });
+      await_sleep();  // the caller has noticed its timeout by now
+      return redis_lock::Credentials{};
+    };
+    return Lock{endpoint, "job"}.try_lock() ? 0 : 1;
+  }};
+  ASSERT_TRUE(eventually([&] { return is_loading->load(); }));
+  child.pause();
+  *is_loading = false;
+  std::this_thread::sleep_for(3 * timeout);
+  child.resume();
+  EXPECT_EQ(end_of(child), exit_with(0));
+}
+
+}  // namespace
+}  // namespace redis_lock_test
