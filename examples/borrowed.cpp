@@ -1,6 +1,6 @@
 // Locks over the program's own hiredis connection. The lock opens no connection and starts no
 // thread, and the program may use the connection between the lock's calls. The lease is not
-// renewed, so choose an `expire` that is longer than the work, or call extend().
+// renewed, so choose a lease that is longer than the work, or call extend().
 //
 // Prints:
 //   held, lease of 10 s
@@ -43,8 +43,9 @@ int main(int argc, char** argv) try {
   }
   if (server.database != 0) run(context, "SELECT %d", server.database);
 
-  auto options = redis_lock::Options::without_renewal();
-  options.expire = std::chrono::seconds{10};
+  auto options = redis_lock::Options::fixed_lease(std::chrono::seconds{10});
+  // Without on_error, a guard hides a failed release, and work that has outlasted the lease.
+  options.on_error = [](const redis_lock::Error& error) { std::cerr << error.what() << '\n'; };
   if (!server.key_namespace.empty()) {  // only a Client applies the URI's namespace by itself
     for (auto* prefix : {&options.key_prefix, &options.signal_prefix, &options.fence_prefix})
       prefix->insert(0, server.key_namespace + ':');

@@ -20,8 +20,7 @@
 
 int main(int argc, char** argv) try {
   using namespace std::chrono_literals;
-  auto options = redis_lock::Options::without_renewal();
-  options.expire = 2s;
+  const auto options = redis_lock::Options::fixed_lease(2s);
   redis_lock::Lock lock{redis_lock::Client{redis_url(argc, argv)}, "example:extend", options};
 
   std::unique_lock guard{lock};

@@ -166,6 +166,23 @@ class Error : public std::system_error {
   Error(errc code, const std::string& description)
       : std::system_error(make_error_code(code), description) {}
 
+  /// Returns whether it may help to start the work again later, beginning with the acquisition. The
+  /// failed call may have had its effect, so the work must be safe to repeat. No I/O.
+  ///
+  /// Returns true for lease_lost, connection_failed, timed_out, too_few_replicas and no_thread. For
+  /// server_error, returns true if the server's state can end, as with LOADING or READONLY, and
+  /// false for a mistake such as WRONGTYPE or NOPERM. OOM and MISCONF count as such states, except
+  /// for a QuorumLock. Returns false for all other codes.
+  ///
+  /// Limit the attempts, because a wrong address or certificate also gives connection_failed. If a
+  /// borrowed connection has failed, reconnect it first.
+  [[nodiscard]] bool is_retryable() const noexcept {
+    if (code() == errc::server_error) return may_succeed_later_;
+    return code() == errc::lease_lost || code() == errc::connection_failed ||
+           code() == errc::timed_out || code() == errc::too_few_replicas ||
+           code() == errc::no_thread;
+  }
+
  private:
   friend class detail::Failure;
   bool is_transient_ = false;       // see Failure::is_transient(const Error&)

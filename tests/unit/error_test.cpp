@@ -66,8 +66,42 @@ TEST(AnError, IsASystemErrorWithCodeAndMessage) {
   EXPECT_THAT(error.what(), HasSubstr(make_error_code(errc::server_error).message()));
 }
 
-/// What servers say, in their own words, by what is to come of it. Kept apart from the table in the
-/// library, so that a change of that one is a change of two places.
+TEST(AnError, IsRetryableDependingOnItsCode) {
+  const std::pair<errc, bool> table[] = {{errc::not_owned, false},
+                                         {errc::lease_lost, true},
+                                         {errc::connection_failed, true},
+                                         {errc::timed_out, true},
+                                         {errc::authentication_failed, false},
+                                         {errc::protocol_error, false},
+                                         {errc::not_expirable, false},
+                                         {errc::too_few_replicas, true},
+                                         {errc::no_thread, true},
+                                         {errc::not_configured, false},
+                                         {errc::term_failed, false},
+                                         {errc::refresh_failed, false}};
+  for (const auto& [code, is_retryable] : table) {
+    SCOPED_TRACE(make_error_code(code).message());
+    EXPECT_EQ(Error(code, "").is_retryable(), is_retryable);
+    // The kind only says whether the library resends a command. A lost lease is final, for example.
+    for (const auto kind : {Failure::Kind::final, Failure::Kind::transient})
+      EXPECT_EQ(Failure(code, "", kind).to_error("").is_retryable(), is_retryable);
+  }
+}
+
+TEST(AnError, OfTheServerIsRetryableIfTheServersStateCanEnd) {
+  const auto is_retryable = [](const std::string& code) {
+    return failure_of(error(code + " text")).to_error("").is_retryable();
+  };
+  for (const auto* code :
+       {"LOADING", "BUSY", "READONLY", "NOREPLICAS", "TRYAGAIN", "OOM", "MISCONF"})
+    EXPECT_TRUE(is_retryable(code)) << code;
+  for (const auto* code : {"WRONGTYPE", "NOPERM", "CROSSSLOT", "MOVED", "ERR"})
+    EXPECT_FALSE(is_retryable(code)) << code;
+  EXPECT_FALSE(Error(errc::server_error, "").is_retryable());
+}
+
+/// Error replies of real servers, by their expected class. This list repeats the library's table on
+/// purpose, so that an accidental change of that table fails a test.
 const std::vector<std::pair<ErrorClass, std::vector<std::string>>> all_messages{
     {ErrorClass::transient,
      {"LOADING Redis is loading",

@@ -149,6 +149,17 @@ TEST(ValidatedReplicas, HaveATimeoutIfTheyAreWaitedFor) {
   EXPECT_EQ(with(1, redis_lock::no_expiry), redis_lock::detail::longest);
 }
 
+TEST(FixedLease, SetsTheLeaseAndSuitsABorrowedConnection) {
+  const auto validated = [](std::chrono::milliseconds lease) {
+    return redis_lock::detail::validated("name", Options::fixed_lease(lease), true);
+  };
+  EXPECT_EQ(validated(5min).expire, 5min);
+  EXPECT_FALSE(validated(5min).auto_renewal);
+  EXPECT_EQ(validated(redis_lock::no_expiry).expire, redis_lock::no_expiry);
+  EXPECT_THAT([&] { (void)validated(0s); },
+              ThrowsMessage<std::invalid_argument>(HasSubstr("expire")));
+}
+
 /// Programs rely on these without naming them.
 TEST(Defaults, MatchTheDocumentation) {
   const Options options;

@@ -224,7 +224,7 @@ inline void validate_namespace(std::string_view name) {
     require(options.expire != no_expiry, "auto_renewal needs an expire that is not no_expiry");
     require(!is_borrowed,
             "auto_renewal is not possible over a borrowed connection: start from "
-            "Options::without_renewal()");
+            "Options::fixed_lease() or Options::without_renewal()");
   }
   if (options.expire != no_expiry) options.expire = clamp_duration(options.expire);
   options.signal_expire = clamp_duration(options.signal_expire);
