@@ -71,7 +71,7 @@ endif()
 # The recipes that change a database: see outside.hpp. tests/recipes/ runs them, too.
 find_package(SQLite3 QUIET)
 if(SQLite3_FOUND)
-  set(recipes_17 billing dogpile exports fencing invoice redis_transfer shared stock token transfer)
+  set(recipes_17 billing dogpile exports fencing invoice pool redis_transfer shared stock token transfer)
   set(recipes_20 "")
   if(REDIS_LOCK_HAVE_STOP_TOKEN)
     set(recipes_20 leader worker)

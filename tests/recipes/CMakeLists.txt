@@ -48,7 +48,7 @@ function(redis_lock_recipe_program name example)
   target_precompile_headers(redis_lock_recipe_${name} REUSE_FROM redis_lock_recipe_headers)
 endfunction()
 
-foreach(recipe IN ITEMS billing dogpile exports fencing invoice leader redis_transfer shared stock token transfer worker)
+foreach(recipe IN ITEMS billing dogpile exports fencing invoice leader pool redis_transfer shared stock token transfer worker)
   redis_lock_recipe_program(${recipe} ${recipe})
   add_dependencies(redis_lock_recipes_test redis_lock_recipe_${recipe})
 endforeach()
@@ -68,6 +68,11 @@ redis_lock_recipe_without(fencing fence "last = ? WHERE fence = ?" "last = ? WHE
 redis_lock_recipe_without(fencing strict_stamp "WHERE fence < ?" "WHERE fence <= ?")
 redis_lock_recipe_without(invoice unique "number INTEGER UNIQUE" "number INTEGER")
 redis_lock_recipe_without(leader condition " AND worker IS NULL\", worker" "\", worker")
+redis_lock_recipe_without(pool guarded_write "lock->guarded_once(" [[
+  if (pool.command("SETNX %s:%s 1", key.c_str(), id.c_str())->integer)
+    pool.command("SET %s %s", key.c_str(), balance.c_str());
+  if (false) lock->guarded_once(]])
+redis_lock_recipe_without(pool ownership "lock->try_lock_for(" "redis_lock::Lock{client, lock->name()}.try_lock_for(")
 redis_lock_recipe_without(redis_transfer second_lock "accounts.guarded_once(" "accounts.begin()->guarded_once(")
 redis_lock_recipe_without(shared check "catalogue.throw_if_lost();" "")
 redis_lock_recipe_without(shared script [[catalogue.guarded_eval("redis.call('MSET', KEYS[1], ARGV[1], ]]

@@ -425,6 +425,32 @@ TEST_F(Recipes, TransferInRedisSurvivesAPauseThatEndsBetweenItsLeases) {
   expect_no_damage_but_without({"second_lock"}, recipe);
 }
 
+TEST_F(Recipes, ProgramWithAPoolBooksEachDepositOnce) {
+  expect_no_damage_but_without({"guarded_write"},
+                               {"pool", "", "SELECT balance FROM report", "20;", {"1", "2"}});
+}
+
+TEST_F(Recipes, ProgramWithAPoolHoldsTheLockAfterAcquireReturns) {
+  const auto is_held_while_reading = [&](const std::string& program) {
+    begin({program, "", "", ""});
+    Host host;
+    EXPECT_TRUE(stops_at_step(host, 1));
+    return redis_lock::Lock{client(), "account"}.locked();
+  };
+  EXPECT_TRUE(is_held_while_reading("pool"));
+  EXPECT_FALSE(is_held_while_reading("pool_without_ownership"));
+}
+
+TEST_F(Recipes, ProgramWithAPoolLocksOnThePoolsServerAndDatabase) {
+  const RedisServer server{Transport::own_address, {"--requirepass", "secret"}, "secret"};
+  Program program;
+  program.start({RECIPES "pool", server.uri_as(":secret", "db=2&command_timeout=1m")});
+  ASSERT_TRUE(eventually([&] { return program.has_ended(); }));
+  EXPECT_EQ(program.exit()->code, 0);
+  Redis redis{redis_lock::Endpoint::parse(server.uri_as(":secret", "db=2"))};
+  EXPECT_EQ(redis.string("GET", "balance"), "10");
+}
+
 TEST_F(Recipes, InvoiceNumbersHaveNoGapsOrRepetitions) {
   expect_no_damage_but_without(
       {"unique"},
