@@ -83,6 +83,7 @@ foreach(group IN ITEMS 17 20 with_keys)
 #include <cstdint>
 #include <functional>
 #include <iostream>
+#include <memory>
 #include <mutex>
 #include <optional>
 #include <string>
@@ -90,6 +91,7 @@ foreach(group IN ITEMS 17 20 with_keys)
 #include <system_error>
 #include <thread>
 #include <vector>
+#include <hiredis/hiredis.h>
 #include <redis_lock/redis_lock.hpp>
 ${includes}
 using namespace std::chrono_literals;

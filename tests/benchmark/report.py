@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""report.py <results folder> [--publish <page>]
+"""report.py <results folder> [--publish <root of the repository>]
 
 Reads the samples of the benchmarks (*.jsonl), and prints the tables of docs/performance.md. A figure without samples
-is shown as "not measured". With --publish, it also writes the tables into the page, and exits with status 1 if a
-figure is missing.
+is shown as "not measured". With --publish, it also writes the tables into that page, draws the page's plot, and
+writes the README's figures. If a figure is missing, it changes no file, and exits with status 1.
 """
 
 import argparse
@@ -15,6 +15,8 @@ import statistics
 import subprocess
 import sys
 
+import plot
+
 # The samples of each measurement. The key is the figure and the case, as the benchmark programs report them.
 Results = dict[tuple[str, str], list[float]]
 # A cell of a table is either a text, or the key of the samples that it shows. The first row is the heading.
@@ -22,6 +24,7 @@ Cell = str | tuple[str, str]
 Table = list[list[Cell]]
 
 TRANSPORTS = ("unix", "tcp")
+PAUSES_MS = (0, 2)
 NOT_MEASURED = "not measured"
 MIN_SAMPLES_FOR_QUARTILES = 10  # docs/performance.md states this value
 RED_MUTEX_VERSION = ("version", "redis-plus-plus")  # its three samples are the parts of the version number
@@ -73,7 +76,8 @@ def uncontended_table(with_red_mutex: bool) -> Table:
     ]
 
 
-def contended_table(with_red_mutex: bool) -> Table:
+def contending_locks(with_red_mutex: bool) -> list[tuple[str, str]]:
+    """Returns the title of each lock, and its name in the samples."""
     locks = [("Raw lock that polls every 1 ms", "polling 1 ms"),
              ("Raw lock that polls every 10 ms", "polling 10 ms"),
              ("Raw lock that pushes a signal", "floor"),
@@ -81,11 +85,16 @@ def contended_table(with_red_mutex: bool) -> Table:
              ("redis_lock over your own hiredis connection", "borrowed")]
     if with_red_mutex:
         locks.append(("`RedMutex`", "RedMutex"))
+    return locks
+
+
+def contended_table(with_red_mutex: bool) -> Table:
     figures = ("turns_per_second", "longest_wait_ms", "commands_per_turn")
     return [
         ["lock", "pause in ms", "turns per second", "longest wait in ms", "server commands per turn"],
-        *([title, str(pause_ms), *((figure, f"{name}, pause {pause_ms} ms") for figure in figures)]
-          for pause_ms in (0, 2) for title, name in locks),
+        *([title if pause_ms == 0 else "", str(pause_ms),
+           *((figure, f"{name}, pause {pause_ms} ms") for figure in figures)]
+          for title, name in contending_locks(with_red_mutex) for pause_ms in PAUSES_MS),
     ]
 
 
@@ -161,6 +170,7 @@ def compile_table() -> Table:
     files = [("Header-only: a file that constructs the `Client`", "file, header-only"),
              ("Header-only: a file that gets a `Client&`", "further file, redis_lock.hpp"),
              ("Header-only: a file that gets a `Client&`, and includes only `lock.hpp`", "further file, lock.hpp"),
+             ("Header-only: a file that gets a `redisContext*`, and includes only `lock.hpp`", "file, borrowed"),
              ("With the compiled library: a file that constructs the `Client`", "file, compiled library"),
              ("The compiled library itself, once", "library")]
     return [["what is compiled", "CPU seconds"], *([title, ("compile_seconds", case)] for title, case in files)]
@@ -185,12 +195,19 @@ def number(value: float) -> str:
     return f"{value:,.0f}" if abs(value) >= 99.95 else f"{value:#.3g}"
 
 
-def summary(samples: list[float]) -> str:
-    """Returns the median. If there are enough samples, the lower and the upper quartile follow in parentheses."""
+def spread(samples: list[float]) -> tuple[float, float]:
+    """Returns the lower and the upper quartile. If there are too few samples, returns the minimum and the maximum."""
     if len(samples) < MIN_SAMPLES_FOR_QUARTILES:
-        return number(statistics.median(samples))
-    lower, median, upper = map(number, statistics.quantiles(samples))
-    return f"{median} ({lower}–{upper})"
+        return min(samples), max(samples)
+    lower, _, upper = statistics.quantiles(samples)
+    return lower, upper
+
+
+def summary(samples: list[float]) -> str:
+    """Returns the median, followed by the spread in parentheses unless its ends are equal."""
+    median = number(statistics.median(samples))
+    lower, upper = map(number, spread(samples))
+    return median if lower == upper else f"{median} ({lower}–{upper})"
 
 
 def markdown(table: Table, results: Results) -> str:
@@ -203,6 +220,34 @@ def markdown(table: Table, results: Results) -> str:
     return "\n".join("| " + " | ".join(map(text_of, row)) + " |" for row in [heading, ["---"] * len(heading), *body])
 
 
+def readme_figures(results: Results) -> str:
+    """Returns the README's figures. They omit the throughput, whose ranking changes from run to run."""
+
+    def row(title: str, figure: str, case: str, unit: str) -> list[Cell]:
+        medians = (statistics.median(results[figure, f"{name}, {case}"]) for name in ("redis_lock", "polling 1 ms"))
+        return [title, *(f"{median:,.0f} {unit}" for median in medians)]
+
+    table: Table = [
+        ["on a Unix socket", "redis_lock", "minimal hiredis lock that polls every 1 ms"],
+        row("acquire and release a free lock", "cycle_us", "unix", "µs"),
+        row("longest wait of 8 contenders that hold it for 2 ms", "longest_wait_ms", "pause 0 ms", "ms"),
+    ]
+    return markdown(table, results)
+
+
+def draw_longest_waits(path: pathlib.Path, results: Results) -> None:
+    def bar(title: str, name: str, pause_ms: int) -> plot.Bar:
+        samples = results["longest_wait_ms", f"{name}, pause {pause_ms} ms"]
+        median = statistics.median(samples)
+        return plot.Bar(title.replace("`", ""), median, spread(samples), f"{number(median)} ms",
+                        is_highlighted=title.startswith("redis_lock"))
+
+    locks = contending_locks(with_red_mutex=RED_MUTEX_VERSION in results)
+    groups = {f"Pause of {pause_ms} ms between turns": [bar(title, name, pause_ms) for title, name in locks]
+              for pause_ms in PAUSES_MS}
+    plot.draw(path, "Longest wait among 8 contenders (shorter is better)", groups)
+
+
 def replace_block(text: str, name: str, content: str) -> str:
     """Replaces the part of a page between the two comments that have this name."""
     block = f"<!-- {name}: written by tests/benchmark/run.sh --publish -->\n\n{content}\n\n<!-- end of {name} -->"
@@ -212,19 +257,25 @@ def replace_block(text: str, name: str, content: str) -> str:
     return text
 
 
-def publish(page: pathlib.Path, blocks: dict[str, str]) -> None:
+def write_blocks(page: pathlib.Path, blocks: dict[str, str]) -> None:
     text = page.read_text(encoding="utf-8")
     for name, content in blocks.items():
         text = replace_block(text, name, content)
     page.write_text(text, encoding="utf-8")
-    if missing := text.count(f"| {NOT_MEASURED} "):
-        sys.exit(f'{missing} figures of {page} are "{NOT_MEASURED}".')
+
+
+def publish(root: pathlib.Path, blocks: dict[str, str], results: Results) -> None:
+    if missing := sum(content.count(NOT_MEASURED) for content in blocks.values()):
+        sys.exit(f'Nothing was published, because {missing} figures are "{NOT_MEASURED}".')
+    write_blocks(root / "docs/performance.md", blocks)
+    write_blocks(root / "README.md", {"figures": readme_figures(results)})
+    draw_longest_waits(root / "docs/diagrams/waits.svg", results)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(usage=__doc__)
     parser.add_argument("folder", type=pathlib.Path)
-    parser.add_argument("--publish", type=pathlib.Path, metavar="page")
+    parser.add_argument("--publish", type=pathlib.Path, metavar="root")
     arguments = parser.parse_args()
 
     results = load(arguments.folder)
@@ -234,7 +285,7 @@ def main() -> None:
     for name, content in blocks.items():
         print(f"{name}:\n{content}\n")
     if arguments.publish:
-        publish(arguments.publish, blocks)
+        publish(arguments.publish, blocks, results)
 
 
 main()

@@ -2,7 +2,7 @@
 # Measures the figures of docs/performance.md, and prints its tables:
 #   tests/benchmark/run.sh                  all parts, in about 6 minutes
 #   tests/benchmark/run.sh handoff shared   only these parts; earlier results of the others are kept
-#   tests/benchmark/run.sh --publish ...    also writes the tables into that page
+#   tests/benchmark/run.sh --publish ...    also writes that page, its plot and the README's figures
 # The time does not include the build. Use an idle machine with at least two cores.
 #
 # If a part fails or exceeds its time limit, the script keeps the figures that the part has printed, runs the
@@ -53,6 +53,8 @@ compile_programs() {
     write_program "$header" "$program" 'const redis_lock::Client&'
     time_compilation "further file, $header" "$program" || return
   done
+  write_program lock.hpp "$program" 'redisContext*'
+  time_compilation 'file, borrowed' "$program"
 }
 
 # Measures all compile times. The library takes as long as all programs together, so it is compiled beside them.
@@ -79,7 +81,7 @@ report_options=()
 parts=()
 for argument in "$@"; do
   if [[ $argument == --publish ]]; then
-    report_options=(--publish docs/performance.md)
+    report_options=(--publish .)
   elif [[ " ${all_parts[*]} " == *" $argument "* ]]; then
     parts+=("$argument")
   else
@@ -110,7 +112,7 @@ for part in "${parts[@]}"; do
 done
 heading "Figures (after $SECONDS s)"
 status=0
-python3 tests/benchmark/report.py "$results" "${report_options[@]}" || status=1
+python3 -B tests/benchmark/report.py "$results" "${report_options[@]}" || status=1
 if ((${#failed[@]} > 0)); then
   echo "These parts failed or took too long: ${failed[*]}" >&2
   status=1
