@@ -37,8 +37,10 @@ Stats: acquired contended timed_out released renewed renewals_failed lost abando
 Tls: ca_file cert_file key_file server_name insecure;
 """
 
-# These are using-declarations, which Doxygen may report as members. docs/api.md lists the function under BasicLock.
-INHERITED = {"GuardingLock::reset()", "Semaphore::reset()", "SharedLock::reset()"}
+# These are using-declarations, which Doxygen may report as members. docs/api.md lists the function under Lock.
+INHERITED = {"Semaphore::reset()", "SharedLock::reset()"}
+# Programs must not name these base classes, so docs/api.md lists their members under Lock.
+BASES_OF_LOCK = {"BasicLock", "GuardingLock"}
 
 
 def text_of(element, *children):
@@ -109,6 +111,8 @@ def declared_api():
             namespace, _, owner = compound.findtext("compoundname").partition("::")
             if namespace != "redis_lock" or compound.get("kind") not in ("class", "struct", "namespace"):
                 continue
+            if owner in BASES_OF_LOCK:
+                owner = "Lock"
             if owner:
                 yield owner
             scope = owner + "::" if owner else ""
