@@ -1,5 +1,5 @@
-// Waits without a thread that end in whatever phase they are: the callback comes once, the line of the lock
-// object stays open, and a grant that comes later is given back long before its lease ends.
+// Asynchronous waits that end in any phase. The callback runs once, other callers can still use the
+// lock object, and a late grant is released long before its lease expires.
 
 #include <tuple>
 

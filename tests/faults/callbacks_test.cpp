@@ -1,4 +1,5 @@
-// What callbacks are told while Redis is silent, and when the lock, the Client or what a callback holds ends meanwhile.
+// What callbacks receive while Redis is unresponsive, also if the lock, the Client or an object
+// that a callback owns is destroyed meanwhile.
 
 #include <stdexcept>
 

@@ -127,7 +127,8 @@ TEST_F(CancelledThread, ReleasesALockThatWasHandedToIt) {
   }
 }
 
-/// Has threads lock and unlock all the time, and cancels each at some moment. `acquire(i)` is what the i-th does.
+/// Starts threads that lock and unlock in a loop, and cancels each at an arbitrary moment. Thread i
+/// acquires the lock by calling `acquire(i)`.
 template <class AnyLock, class Acquire>
 void cancel_at_any_moment(AnyLock& lock, int threads, const Acquire& acquire) {
   std::mt19937 random{1};

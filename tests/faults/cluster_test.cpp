@@ -536,8 +536,8 @@ TEST_F(MovingSlot, ListsAKeyThatMovesToAServerAlreadyScanned) {
   EXPECT_THAT(missing, ::testing::IsEmpty());
 }
 
-/// Its keys are in two places, so the server runs no script that names both. With a signal, the script of the release comes
-/// upon that half way, when it has deleted the signal.
+/// The lock's keys are on two servers, so neither runs a script that names both keys. If a signal
+/// exists, the release script fails halfway, after it has deleted the signal.
 TEST_F(MovingSlot, HalfMovedWakesAWaiterAtARelease) {
   for (const bool has_signal : {false, true}) {
     if (has_signal) Lock{client, name}.lock();
@@ -599,7 +599,7 @@ TEST_F(OnCluster, AnAddressThatIsReusedLeadsToNoSecondHolder) {
   }
 }
 
-/// The only server that the URI names has left the cluster, and answers at once that it knows no slots.
+/// The only server in the URI has left the cluster, and immediately replies that it knows no slots.
 TEST_F(ClusterDiscovery, OutlastsTheServerThatTheUriNames) {
   const auto ranges = fleet().member(0).redis().command("CLUSTER", "SLOTS").elements;
   auto slots = "*" + std::to_string(ranges.size()) + "\r\n";

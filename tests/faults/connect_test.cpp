@@ -1,5 +1,5 @@
-// How a connection comes about: names that are looked up for long or not at all, addresses that refuse or do not answer,
-// signals meanwhile, and servers that hang up with an error.
+// Faults while connecting: slow or failing name lookups, addresses that refuse or do not reply,
+// Unix signals, and servers that disconnect with an error.
 
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -145,7 +145,8 @@ class NamedServer : public ::testing::Test {
   Redis redis{server.endpoint()};
 };
 
-/// Connections that fill the queue of a server: those that come later get no answer before it works again.
+/// Connections that fill a server's backlog. Later connections get no reply until the server
+/// resumes.
 class Fillers {
  public:
   explicit Fillers(const redis_lock::Endpoint& endpoint) {

@@ -1,5 +1,5 @@
 #include "faults.hpp"
-// Waits and other calls that the destructor of their lock object meets, and grants that no one takes.
+// Calls that are in progress when their lock object is destroyed, and grants that no caller takes.
 
 #include "integration/async.hpp"
 #include "role_fault.hpp"

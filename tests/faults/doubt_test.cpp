@@ -1,5 +1,5 @@
-// Commands whose requests or replies are lost on the way: whether they ran must be found out. A QuorumLock has other
-// nodes to ask: see quorum_test.cpp.
+// Commands whose requests or replies are lost, so that the library must find out whether they ran.
+// A QuorumLock can use its other nodes instead: see quorum_test.cpp.
 
 #include <tuple>
 

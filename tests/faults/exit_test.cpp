@@ -12,7 +12,8 @@
 
 #ifdef REDIS_LOCK_TEST_WITH_ASAN
 namespace {
-/// A child has the memory of all its parent's threads, and none of the stacks on which the pointers to some of it are.
+/// True in a forked child. The child has the memory of all its parent's threads, but not the stacks
+/// that point to that memory, so the memory looks leaked.
 bool is_forked = false;
 }  // namespace
 extern "C" int __lsan_is_turned_off() { return is_forked ? 1 : 0; }
@@ -21,7 +22,8 @@ extern "C" int __lsan_is_turned_off() { return is_forked ? 1 : 0; }
 namespace redis_lock_test {
 namespace {
 
-/// A process that ends in the midst of things: exit() destroys what is static, as the end of main() would.
+/// A process that exits while locks are in use. exit() destroys static objects, as a return from
+/// main() would.
 using ProcessExit = OnOwnServer;
 
 TEST_F(ProcessExit, ReportsTheLossOfAStaticLock) {
@@ -34,7 +36,8 @@ TEST_F(ProcessExit, ReportsTheLossOfAStaticLock) {
     };
     static Lock lock{client, name, options};
     lock.lock();
-    // Used for the first time after the Lock was made: what is static is destroyed in reverse order.
+    // Provokes the first error only after the Lock is constructed. Any static object that errors
+    // need is then destroyed before the Lock.
     if (error_of([] { Lock{"unix:///nowhere?retry_for=0", "name"}.lock(); }) == errc::not_owned)
       return 1;
     (void)redis.integer("DEL", key);
@@ -109,8 +112,8 @@ TEST_F(ProcessExit, RightAfterAnAsynchronousUnlockLeavesNoLockHeld) {
   }
 }
 
-/// Where a server comes to be later. Used by a Client that is made before main(), and before the constants of a library that
-/// is compiled in another file.
+/// The socket of a server that starts later. Its Client is constructed before main(), and before
+/// the constants of a separately compiled library.
 const std::string early_path = "/tmp/redis_lock_test." + std::to_string(::getpid());
 const Client early_client{"unix://" + early_path + "?retry_for=200"};
 using EarlyClient = OnOwnServer;
@@ -190,7 +193,7 @@ struct SlowEnd {
   ~SlowEnd() { std::this_thread::sleep_for(50ms); }
 };
 
-/// What a thread does, that nothing joins, with a lock of the name that the main thread has when the program ends.
+/// How a thread that is never joined uses the lock that the main thread holds at exit.
 enum class Use { waits, waits_by_its_own, waits_without_a_thread };
 class ProcessExitAmongThreads : public OnOwnServer, public ::testing::WithParamInterface<Use> {};
 

@@ -13,7 +13,8 @@ class Holder {
  public:
   Holder(const Client& client, const std::string& name, milliseconds lease = 6s)
       : lock_(client, name, losses_.lost_from(renewed_for(lease))), lease_(lease) {
-    // So that renewals do not begin with a new connection after the fault: in a cluster, to the same server.
+    // Opens the connection for renewals before the fault. In a cluster, the hash tag selects the
+    // same server.
     const auto tagged = name.front() == '{' ? name : "{" + name + "}";
     Lock before{client, tagged + "-before", renewed_for(300ms)};
     before.lock();
@@ -88,10 +89,12 @@ class Contest {
   std::array<std::thread, 2> threads_;
 };
 
-/// All kinds of users of the locks on one master, made before it fails or is replaced. They notice a delay at most.
+/// Users of every kind of lock on one master, constructed before the master fails or is replaced.
+/// They must notice at most a delay.
 class Bystanders {
  public:
-  /// In a cluster, all names are in the slot of `tag`. `redis` returns the test's own client of the present master.
+  /// In a cluster, all locks are in the slot of `tag`. `redis` returns the test's own client of the
+  /// current master.
   Bystanders(const std::string& uri, const std::string& tag, std::function<Redis&()> redis)
       : uri_(uri), prefix_("{" + tag + "}"), redis_(std::move(redis)) {
     releaser_.acquire();

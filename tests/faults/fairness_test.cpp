@@ -1,5 +1,5 @@
-// The line of those who wait for a name: whoever comes first gets it first, however long that takes, and whoever is gone keeps
-// nobody waiting.
+// The queue of a lock. Waiters are served in order of arrival, however long they wait, and a waiter
+// that has left delays nobody.
 
 #include <mutex>
 #include <thread>
@@ -50,7 +50,8 @@ TEST_P(RoleFairness, QueueKeepsItsOrderHoweverLongItIs) {
   EXPECT_THAT(order, ElementsAre(0, 1, 2, 3, 4, 5, 6));
 }
 
-/// Each newcomer learns of a lease that ends later than the one before, while the first relies on a look at the end of that.
+/// Each new waiter sees a lease that expires later than the previous one, while the first waiter
+/// relies on a probe at the earlier expiry.
 TEST_P(RoleFairness, WaitIsMonitoredWhileOthersOfItsClientJoin) {
   const auto clients = servers.clients();
   LockActor holder{role, servers.clients(), name, renewed_for(1200ms)};
@@ -361,7 +362,8 @@ TEST(WaitingWriter, ThatIsKilledKeepsNoReaderOut) {
   reading.unlock_shared();
 }
 
-/// The writer has come to the gate behind a wait in line. Then it waits for a reader, for longer than anything looks after a place.
+/// The writer has queued for the writer gate, and acquired it. It then waits for a reader, until
+/// after the monitoring of its first wait has ended.
 TEST(WaitingWriter, KeepsTheWriterGateAfterQueueing) {
   RoleServers servers{Role::writer, "name"};
   const Client client{servers.clients().front()};

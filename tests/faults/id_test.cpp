@@ -1,4 +1,5 @@
-// Options::id: the text names the holder, and each acquisition has an id of its own. So nothing that is late hits another one.
+// Options::id names the holder, but each acquisition has a unique id. So a late command never
+// affects another acquisition.
 
 #include "integration/async.hpp"
 #include "role_fault.hpp"
@@ -141,7 +142,7 @@ TEST_F(NamedHolder, IsListedAndResetByItsConfiguredId) {
   EXPECT_TRUE(waiter.get());
 }
 
-/// A QuorumLock is released without a thread, and locked again before the release has reached a node.
+/// A QuorumLock is released asynchronously, and locked again before the release has reached a node.
 TEST(NamedQuorum, LateReleaseDoesNotFreeTheNextAcquisition) {
   RoleServers servers{Role::quorum};
   Proxies proxies{servers};

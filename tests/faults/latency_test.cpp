@@ -1,4 +1,4 @@
-// Servers that are far away, or are found through others that are: each answer comes in time, and late.
+// Servers and discovery servers with a long round trip. Each reply is slow, but within its timeout.
 
 #include <deque>
 

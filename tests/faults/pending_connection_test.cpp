@@ -1,4 +1,5 @@
-// Many waits at once that open connections, waits that end while they do, and timed calls when no answer comes.
+// Many waits that connect at the same time, waits that end while connecting, and timed calls that
+// get no reply.
 
 #include <deque>
 
@@ -11,7 +12,8 @@ namespace {
 /// Limits that no test reaches: what waits for them hangs.
 constexpr auto without_limits = "connect_timeout=30s&command_timeout=30s";
 
-/// A cluster that `discovery_server` knows. Its users are those of `server`. Each operation has a connection of its own.
+/// Returns the endpoint of the cluster that `discovery_server` reports, with the credentials of
+/// `server`. Each operation opens its own connection.
 redis_lock::Endpoint cluster_at(const FakeServer& discovery_server, redis_lock::Endpoint server,
                                 const std::string& client_name = {}) {
   server.cluster = {{"127.0.0.1", discovery_server.endpoint().port}};

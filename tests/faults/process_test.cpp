@@ -1,5 +1,5 @@
-// Processes that are killed or stopped while they hold a name, or wait for it, and how they survive SIGPIPE. Crowds of
-// them are in campaign/.
+// Processes that are killed or paused while they hold or wait for a lock, and their protection from
+// SIGPIPE. campaign/ tests many such processes together.
 
 #include <csignal>
 
@@ -16,7 +16,7 @@ struct Reported {
 
 class RoleProcess : public OnEachRole {
  protected:
-  /// Starts a process that acquires the name, and then does `work(User&)`, which returns its exit status.
+  /// Starts a process that acquires the lock, and exits with the result of `work(User&)`.
   template <class Work>
   [[nodiscard]] Child holder(const Options& options, Work work) {
     return Child{[=, this] {
@@ -79,13 +79,14 @@ TEST_P(RoleProcess, PausedHolderIsNotifiedOfItsLoss) {
   }
 }
 
-/// Writing to a connection that the server has closed raises SIGPIPE, which ends a process by default. What becomes of the
-/// signal under other dispositions is in the unit tests.
+/// Writing to a connection that the server has closed raises SIGPIPE, which ends a process by
+/// default. The unit tests cover the signal's other dispositions.
 class Sigpipe : public OnOwnServer {
  protected:
   Sigpipe() { std::signal(SIGPIPE, SIG_DFL); }
 
-  /// Kills the server once one of the locks is connected, and uses both. Returns 0 if each call tells what happened.
+  /// Kills the server once one of the locks is connected, and uses both locks. Returns 0 if each
+  /// call reports its failure.
   [[nodiscard]] int use_after_death(Lock& lock, Lock& other) {
     lock.lock();
     ::kill(server.pid(), SIGKILL);

@@ -1,5 +1,5 @@
-// What only a QuorumLock can suffer: trouble with some of its nodes. What each way to hold a name can suffer is in
-// role_test.cpp.
+// Faults of some nodes of a QuorumLock. role_test.cpp has the faults that apply to every lock
+// class.
 
 #include "support/quorum.hpp"
 #include "faults.hpp"
@@ -60,7 +60,8 @@ TEST_P(QuorumMinority, ThatFailsDisturbsNoHolder) {
   EXPECT_TRUE(nodes.lock_on_all(lock, key)) << "they have joined again";
 }
 
-/// How many nodes there are, and how many milliseconds the last one is away. The others are in between.
+/// The parameters are the number of nodes, and the latency of the last node in milliseconds. The
+/// other nodes are nearer.
 struct QuorumRepair : QuorumFault, ::testing::WithParamInterface<std::tuple<std::size_t, int>> {
   QuorumRepair() : QuorumFault(std::get<0>(GetParam())) {}
 };
@@ -185,7 +186,8 @@ TEST_F(QuorumFault, OfALateNodeLeavesNoKeyAfterTheLastClientEnds) {
     nodes.redis(2).command("PING");
     return had_key && nodes.redis(2).integer("PTTL", key) <= options.min_hold.count();
   };
-  // A node that was slow to grant the lock has no connection for the release: then it is tried again.
+  // A node that was slow to grant the lock has no connection for the release, which is then
+  // retried.
   EXPECT_TRUE(eventually(is_released));
   options.min_hold = 10s;
   EXPECT_TRUE(eventually(is_released));

@@ -73,8 +73,8 @@ class OnOwnServer : public OnRoleServers {
     expect_releases(next);
   }
 
-  /// It is held by this object, on the server too, and the server does not end the lease earlier than
-  /// the object thinks.
+  /// Expects that `lock` is held, on the server too, and that the server's lease does not expire
+  /// earlier than `lock` assumes.
   void expect_owned(const Lock& lock) {
     EXPECT_TRUE(lock.owns_lock());
     EXPECT_EQ(redis.string("GET", key), lock.id());

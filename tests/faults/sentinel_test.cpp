@@ -95,7 +95,8 @@ TEST_F(StaleSentinel, DoesNotKeepOthersFromReportingTheMaster) {
   EXPECT_EQ(other.owner(), holder.id()) << "the replica does not know of it";
 }
 
-/// The nearest sentinel names an earlier master, which still grants locks, and the others are far away.
+/// The nearest sentinel reports a former master, which still grants locks. The other sentinels are
+/// far away.
 TEST_F(StaleSentinel, NearTheClientGivesItNoSecondMaster) {
   const auto password = fleet().passwords().servers;
   const RedisServer earlier{Transport::tcp, {"--requirepass", password}, password};
@@ -187,8 +188,8 @@ TEST_F(MasterDemotedBySentinels, SendsItsWaitersAndHoldersToItsSuccessor) {
   all.expect_holder_releases();
 }
 
-/// A planned failover. The old master serves its clients until a sentinel makes it a replica, which takes 8 s and more; here,
-/// that is refused.
+/// A planned failover. The old master serves its clients until a sentinel makes it a replica, which
+/// takes 8 s or more. In these tests, the old master refuses that command.
 class ReplacedMaster : public OnSentinels {
  protected:
   void SetUp() override { set_right_to_demote("-"); }
@@ -204,8 +205,8 @@ class ReplacedMaster : public OnSentinels {
     }));
   }
 
-  /// Returns when another server has become the master. By then, the clients of this URI have left the old one, and new ones
-  /// find the other.
+  /// Returns when another server has become the master. By then, the Clients of this URI have left
+  /// the old master, and new Clients find the new one.
   FirstTimeTrue::Time replace() {
     const auto switched = fleet().next_switch();
     fleet().complete_fail_over();

@@ -1,5 +1,5 @@
-// Servers that refuse writes for a while, or for lack of memory, for each way to hold a name; or new connections. What
-// their words mean is in the unit tests of failures.
+// Servers that refuse new connections, or that refuse writes temporarily or for lack of memory.
+// unit/error_test.cpp covers the classification of their errors.
 
 #include <filesystem>
 #include <ostream>
@@ -13,7 +13,7 @@ namespace {
 
 using ::testing::Combine;
 
-/// A state in which a server refuses writes with this error, and the commands that begin and end it.
+/// A state in which a server refuses writes with `error`, and the commands that begin and end it.
 struct State {
   const char *error, *begin, *end;
 };
@@ -235,7 +235,8 @@ TEST(ClusterBehindOneAddress, RefusesANameWithoutATagAfterOneWithATag) {
   EXPECT_THAT(message_of<Error>([&] { untagged.lock(); }), HasSubstr("a name in braces"));
 }
 
-/// One that is being shut down answers PING, but postpones writes until a replica has caught up. Its successor goes on.
+/// A server that is shutting down replies to PING, but postpones writes until a replica has caught
+/// up. Its successor accepts them.
 TEST(ServerThatPostponesWrites, IsWaitedForWhileItAnswersPings) {
   const RedisServer server;
   Redis redis{server.endpoint()};
@@ -257,8 +258,8 @@ class FullServer : public OnEachRole {
   void fill() { servers.command("CONFIG", "SET", "maxmemory", "1"); }
   void empty() { servers.command("CONFIG", "SET", "maxmemory", "0"); }
 
-  /// Checks what came of a call that acquires. The scripts of a SharedLock and a Semaphore delete something first, and
-  /// then Redis lets them write.
+  /// Checks the result of an acquisition. The scripts of a SharedLock and a Semaphore begin with a
+  /// deletion, after which Redis lets them write.
   template <class Acquire>
   void expect_refused(Acquire&& acquire) {
     const bool is_refused = role == Role::lock || role == Role::quorum;

@@ -1,5 +1,5 @@
-// A machine that is suspended. In a program of its own, whose CLOCK_BOOTTIME goes forward on demand, while
-// CLOCK_MONOTONIC, on which threads sleep, does not.
+// A suspended machine. These tests are a separate program, whose CLOCK_BOOTTIME jumps on demand.
+// CLOCK_MONOTONIC, on which threads sleep, does not jump.
 
 #include <dlfcn.h>
 
@@ -105,7 +105,7 @@ TEST_F(SuspendedLock, FindsTheServerWhenItWakesBetweenConnections) {
   expect_owned(lock);
 }
 
-/// The jumps of the clock let these tests pass the wait limit of several locks without waiting for it.
+/// The clock's jumps let these tests exceed the wait limit of several locks without waiting.
 class WaitLimit : public OnOwnServer {
  protected:
   /// Calls `acquire` on a MultiLock whose second lock is busy for 12 s. Returns the statistics from

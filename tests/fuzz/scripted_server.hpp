@@ -15,11 +15,13 @@
 
 namespace redis_lock_test {
 
-/// A server in this process, without a thread: every connect() reaches it, and finds what it says on that
-/// connection in the socket already. After that it closes its side. What it hears it does not read.
+/// An in-process server without a thread. Every connect() reaches it, and finds all replies for
+/// that connection already in the socket. The server then closes its side, and never reads
+/// requests.
 class ScriptedServer {
  public:
-  /// Between what it says on one connection and on the next. On those after the last, nobody listens.
+  /// Separates the replies of one connection from those of the next. Connections after the last are
+  /// refused.
   static constexpr std::string_view next_connection = "\n--\n";
 
   explicit ScriptedServer(std::string_view words) : words_(words) { present = this; }
@@ -77,8 +79,8 @@ extern "C" int connect(int socket, const sockaddr*, socklen_t) {
   return -1;
 }
 
-/// Replaces the C library's poll(), so that nobody waits for a server that stalls. Its socket counts
-/// as ready, and the read that follows times out immediately.
+/// Replaces the C library's poll(), so that nobody waits for a server that stalls. Its socket
+/// counts as ready, and the read that follows times out immediately.
 extern "C" int poll(pollfd* sockets, nfds_t count, int timeout) {
   const auto server = redis_lock_test::ScriptedServer::present;
   if (server && server->stalls && count > 0) {

@@ -1,5 +1,5 @@
-// The rights of a user that docs/deploying.md names: they suffice, and none can be spared. Run with REDIS_LOCK_TEST_ACL, all
-// other tests here show that they suffice, too: see CMakeLists.txt.
+// The ACL rights that docs/deploying.md lists are sufficient, and each is necessary. With
+// REDIS_LOCK_TEST_ACL, the other tests here also run with these rights: see CMakeLists.txt.
 
 #include <fstream>
 #include <sstream>
@@ -30,7 +30,7 @@ class Rights : public ::testing::Test {
     return endpoint;
   }
 
-  /// Whatever there is of right words in `all` but the one.
+  /// Returns the rights in `all`, except `right`.
   static std::string without(const std::string& right, const std::string& all) {
     std::string others;
     std::istringstream words{all};
@@ -41,7 +41,8 @@ class Rights : public ::testing::Test {
     return others;
   }
 
-  /// The first error that `use` meets, as a user of these rights, on a server that knows no script yet.
+  /// Returns the first error of `use`, for a user with these rights, on a server that has cached no
+  /// script.
   template <class Use>
   std::string first_error(const std::string& rights, const Use& use) {
     redis.command("FLUSHALL");

@@ -729,7 +729,7 @@ TEST_F(CacheInTrouble, LetsOneCallerAtATimeComputeWithoutAPause) {
   }
 }
 
-/// Two requests of a process, between which the source has changed. Another process has the lock for long.
+/// The source changes between two requests of one process, while another process keeps the lock.
 TEST_F(CacheInTrouble, DoesNotShareAComputationThatBeganEarlier) {
   redis.command("SET", key, "somebody that makes the value", "PX", "60000");
   redis_lock::CacheTerms terms;

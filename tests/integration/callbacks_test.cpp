@@ -1,4 +1,5 @@
-// Callbacks that take their time, for which nothing else of the client waits, and those that end what they are about.
+// Slow callbacks, which must delay nothing else in the Client, and callbacks that destroy the
+// object about which they are called.
 
 #include <deque>
 #include <set>

@@ -264,7 +264,7 @@ TEST_F(LostToken, IsAvailableInCallbacksAboutTheLoss) {
   const auto look = [&] { stopped = lock.lost_token().stop_requested(); };
   const std::stop_callback callback{lock.lost_token(), look};
   redis.command("DEL", key);
-  // Whichever is first finds out: the extension, the token that is asked for behind it, or the thread that renews.
+  // The loss is detected by whichever runs first: extend(), lost_token(), or the background thread.
   EXPECT_EQ(error_of([&] { lock.extend(); }), errc::lease_lost);
   EXPECT_TRUE(lock.lost_token().stop_requested());
   EXPECT_TRUE(eventually([&] { return stopped.load(); }));

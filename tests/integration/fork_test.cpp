@@ -17,7 +17,8 @@ extern "C" const char* __lsan_default_suppressions() { return "leak:__cxa_thread
 namespace redis_lock_test {
 namespace {
 
-/// In a child a failed expectation would be nobody's: the first condition that is not met is its exit code.
+/// Returns the number of the first false condition, as a child's exit code. The test framework
+/// would not see a failed expectation in a child.
 int first_broken(std::initializer_list<bool> conditions) {
   int number = 0;
   for (const bool met : conditions) {
@@ -137,7 +138,8 @@ TEST_F(AForkedChild, DoesNotKeepACrashedParentInTheQueue) {
   *is_over = true;
 }
 
-/// Forks a child, and returns how many sockets it has. It is no Child, which may wait for other threads to rest.
+/// Forks a child, and returns how many sockets it has. Does not use Child, which may wait until the
+/// other threads sleep.
 int sockets_of_a_child() {
   const auto child = ::fork();
   if (child == 0) {
@@ -167,7 +169,8 @@ TEST_F(AForkedChild, KeepsNoSocketThatIsBeingOpenedOrClosed) {
   asking.join();
 }
 
-/// What a handler of the application ends in the next fork(). It is registered before those of the library, so it runs behind them.
+/// The Client that an application's handler destroys in the next fork(). The handler is registered
+/// before the library's handlers, so it runs after them.
 std::optional<Client>* ended_by_fork = nullptr;
 [[gnu::constructor(101)]] void register_handler() {
   const auto prepare = [] {
@@ -196,8 +199,8 @@ TEST_F(AForkedChild, ForkedInACallbackIsNotInACallback) {
   EXPECT_EQ(result.get_future().get(), 0);
 }
 
-/// Runs `function` in three copies of this process that no handler of pthread_atfork() knows of, as if an image of it
-/// were started three times. Returns the sum of their results.
+/// Runs `function` in three copies of this process, which are made without the handlers of
+/// pthread_atfork(), as if a snapshot were restored three times. Returns the sum of their results.
 template <class Function>
 int sum_of_copies(const Function& function) {
   int sum = 0;

@@ -1,4 +1,4 @@
-// What every holder of a name does, whatever its class: a Lock, a QuorumLock, a writer or reader of a SharedLock, and
+// Behaviour that all holders share: a Lock, a QuorumLock, a writer or reader of a SharedLock, and
 // the only permit of a Semaphore.
 
 #include <deque>

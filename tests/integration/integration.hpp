@@ -57,11 +57,11 @@ using ::testing::IsEmpty;
 using ::testing::Le;
 using ::testing::Not;
 
-/// For what a busy machine may delay but a broken timeout would exceed by far.
+/// A time limit that a busy machine meets, but that a broken timeout would far exceed.
 inline constexpr std::chrono::seconds soon{10};
 
-/// Redis tells time in whole milliseconds and looks at its clock once for each batch of commands, so a lease may seem
-/// this much shorter than it is.
+/// How much shorter a lease may seem than it is. Redis counts whole milliseconds, and reads its
+/// clock once for each batch of commands.
 inline constexpr milliseconds clock_error{5};
 
 /// How long a holder relies on a lease: its clock and that of the server may drift apart.

@@ -1,4 +1,5 @@
-// A system that has no thread left, or no descriptor. In a program of its own, whose pthread_create() fails on demand.
+// A system that has run out of threads or descriptors. These tests are a separate program, whose
+// pthread_create() fails on demand.
 
 #include <dlfcn.h>
 #include <pthread.h>

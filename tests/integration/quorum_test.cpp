@@ -1,4 +1,5 @@
-// QuorumLock: what only several servers can show. What it does as each holder of a name is in holder_test.cpp.
+// Behaviour of a QuorumLock that needs several servers. holder_test.cpp has the behaviour that all
+// holders share.
 
 #include <stdexcept>
 

@@ -1,5 +1,5 @@
-// Semaphore: what only several permits can show; and what permits have in common with the readers of a SharedLock. What
-// the holder of one does as each holder of a name is in holder_test.cpp.
+// Behaviour of a Semaphore with several permits, some of which also applies to the readers of a
+// SharedLock. holder_test.cpp has the behaviour that all holders share.
 
 #include "shared_types.hpp"
 #include "support/role.hpp"
@@ -93,7 +93,8 @@ TEST_F(SemaphoreOrder, AnExpiredPermitIsLost) {
   }
 }
 
-// Holders that have a name together, each with a lease of its own: readers of a SharedLock, and permits of a Semaphore.
+// Holders that share a lock, each with its own lease: readers of a SharedLock, and permits of a
+// Semaphore.
 
 /// A reader, or one of two permits.
 class Sharer {

@@ -28,7 +28,8 @@ class SeveralLocks : public OnRedis {
 };
 
 /// Expects that std::scoped_lock acquires `first` and then waits for `second` without releasing
-/// `first`, although they are given in the other order. std::lock would wait while it holds nothing.
+/// `first`, although they are given in the other order. std::lock would wait while it holds
+/// nothing.
 template <class First, class Second>
 void expect_locked_in_order(First& first, Second& second, Second& rival_of_second) {
   rival_of_second.lock();

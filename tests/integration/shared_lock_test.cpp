@@ -1,5 +1,5 @@
-// SharedLock: what only many readers beside a writer can show. What one of them does as each holder of a name is in
-// holder_test.cpp.
+// Behaviour of a SharedLock with many readers and a writer. holder_test.cpp has the behaviour that
+// all holders share.
 
 #include <shared_mutex>
 

@@ -64,7 +64,8 @@ Options handing_on(unsigned most, Options options = {}) {
 
 using LocalHandoffs = OnRedis;
 
-/// A thread that passes the lock on may be overtaken, before its unlock() returns, by the next one's whole turn.
+/// After a local hand-off, the next thread may finish its whole turn before the previous thread's
+/// unlock() returns.
 TEST_F(LocalHandoffs, KeepThreadsApartAndLoseNothing) {
   Lock lock{client, name, handing_on(16)};
   int counter = 0, lost = 0;  // no atomics: the lock orders the accesses, ThreadSanitizer watches

@@ -1,5 +1,5 @@
-// C++ processes and Python processes share locks. The Python is peer.py, over Debian's redis-py, in two
-// styles: as python-redis-lock 4.0, and as docs/internals/protocol.md advises.
+// C++ and Python processes share locks. peer.py uses Debian's redis-py, and locks either like
+// python-redis-lock 4.0, or as docs/internals/protocol.md advises.
 
 #include <unistd.h>
 
@@ -54,8 +54,8 @@ class BesidePython : public OnRedis {
     return all;
   }
 
-  /// Exactly one release has signalled since the last reset_stats(), and a waiter has taken the signal; it
-  /// would stay for a minute.
+  /// Expects that exactly one release has signalled since reset_stats(), and that a waiter has
+  /// taken the signal, which would otherwise stay for a minute.
   void expect_woken_by_signal() {
     EXPECT_EQ(redis.calls_of("lpush"), 1);
     EXPECT_FALSE(redis.exists(signal));
@@ -160,8 +160,8 @@ class Contention : public BesidePython {
   }
   [[nodiscard]] int processes() const { return static_cast<int>(processes_.size()); }
 
-  /// Lets all of them begin, and waits for their end. Nothing but the lock keeps them from losing updates of a
-  /// counter. How many rounds each has done.
+  /// Lets all workers begin, waits until they end, and returns each one's number of rounds. Only
+  /// the lock keeps them from losing updates of a counter.
   [[nodiscard]] std::map<std::string, int> run_all() {
     EXPECT_TRUE(eventually(
         [&] { return redis.string("GET", journal + ":ready") == std::to_string(processes()); }));

@@ -1,5 +1,5 @@
-// What a user of the package does first, as far as one small header goes: a whole lock takes the compiler ten times as
-// long. Is linked with hiredis.
+// A minimal user of the package, which is linked with hiredis. It includes only one small header of
+// the library, because a whole lock takes ten times as long to compile.
 
 #include <hiredis/hiredis.h>
 

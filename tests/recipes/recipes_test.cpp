@@ -1,13 +1,15 @@
-// The programs of examples/ whose code the documents show, under trouble. Each is stopped before each of its commands to Redis, and
-// before each statement to its database. There it dies, or another host takes over, or a reply is lost, or Redis restarts. Afterwards
-// the database, which keeps a record of its own, must be as if there had been no trouble.
+// Injects faults into the programs of examples/ whose code the documents show. Each program is
+// paused before each Redis command and each SQL statement. Then it is killed, another host takes
+// over, a reply is lost, or Redis restarts. Afterwards, the database's own record must be the same
+// as without the fault.
 //
 // All programs run in a namespace. A key outside that namespace counts as damage, too.
 //
-// The same troubles must find the damage that a program does without one of its guards: see CMakeLists.txt.
+// The same faults must damage the data of a program that lacks one of its safeguards: see
+// CMakeLists.txt.
 //
-// A longer run: REDIS_LOCK_STORMS=100 redis_lock_recipes_test. It has more combinations of two stopped hosts, and then hits three
-// hosts and Redis at random, that many times for each recipe.
+// For a longer run, set REDIS_LOCK_STORMS=100. That run has more combinations of two paused hosts,
+// and that many rounds of random faults in three hosts and Redis for each recipe.
 
 #include <array>
 #include <chrono>
@@ -46,7 +48,7 @@ struct Recipe {
   std::string right;   // the answer if there was no damage
   /// The second argument of the program, on the first host and on all others; empty: none.
   std::array<std::string, 2> arguments{};
-  /// Whether a host that has failed is started again, as by systemd or Kubernetes. cron does not do that.
+  /// Whether a failed host is restarted, as by systemd or Kubernetes, but not by cron.
   bool is_restarted = true;
   /// Whether the recipe is safe even if a failover loses the latest writes to Redis.
   bool survives_failover = false;
@@ -67,7 +69,8 @@ class Recipes : public ::testing::Test {
     const auto program = recipe.program;
     for (const auto& guard : guards) {
       recipe.program = program + "_without_" + guard;
-      // On a slow machine, renewals shift the numbers of the commands, and a round may miss the one that matters.
+      // On a slow machine, renewals shift the numbers of the commands, and a round may miss the one
+      // that matters.
       auto damage = damage_of(recipe);
       for (int round = 2; damage.empty() && round <= 5; ++round) damage = damage_of(recipe);
       EXPECT_THAT(damage, ::testing::HasSubstr(": the record is ")) << recipe.program;
@@ -96,7 +99,7 @@ class Recipes : public ::testing::Test {
     start(host);
     return eventually([&] { return host.has_ended(); }) && host.exit()->code == 0;
   }
-  /// Starts the program. Returns true when it has stopped before this step, false when it has ended.
+  /// Starts the program. Returns true once it has paused before `step`, or false if it has ended.
   [[nodiscard]] bool stops_at_step(Host& host, int step) {
     start(host, step);
     expect_soon([&] { return is_stopped(host) || host.has_ended(); });
@@ -147,7 +150,8 @@ class Recipes : public ::testing::Test {
     return damage_;
   }
 
-  /// Makes each trouble at this step or command of the program. Returns false if it has none of that number.
+  /// Injects each fault at the program's step or command with this number. Returns false if there
+  /// is no such step or command.
   bool is_troubled_at(int number, bool is_command) {
     const auto place =
         " at " + std::string(is_command ? "command " : "step ") + std::to_string(number);
@@ -216,7 +220,8 @@ class Recipes : public ::testing::Test {
     return damage_.empty();
   }
 
-  /// Hits three hosts and Redis ten times, as the number of the storm says. In the end, all go on, and one more is started.
+  /// Injects ten random faults into three hosts and Redis, with `storm` as the seed. Then resumes
+  /// all hosts, and runs one more.
   void weather(unsigned storm) {
     trouble_ = "in storm " + std::to_string(storm);
     std::mt19937 random{storm};
@@ -274,7 +279,8 @@ class Recipes : public ::testing::Test {
       std::this_thread::sleep_for(1ms);
     }
   }
-  /// Whether a program is inside a statement. Stopped there, it would stop all others, which a database server prevents.
+  /// Returns whether a program is inside an SQL statement. Pausing it there would block all other
+  /// programs, which a database server would prevent.
   [[nodiscard]] bool is_in_a_statement() const {
     try {
       (void)query("BEGIN EXCLUSIVE; ROLLBACK");
@@ -283,8 +289,8 @@ class Recipes : public ::testing::Test {
       return true;
     }
   }
-  /// Does what the end of a lease does to a Lock. The lease of a SharedLock must end by itself: its readers look at the clock.
-  /// The lock with the name `spared` stays.
+  /// Simulates the expiry of every Lock except the one named `spared`. A SharedLock's lease must
+  /// really expire, because its readers check the clock.
   void end_lease(const std::string& spared = {}) {
     const auto resetter = client();
     const auto prefix = resetter.key("lock:");

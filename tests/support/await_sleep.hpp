@@ -9,7 +9,7 @@
 
 namespace redis_lock_test {
 
-/// Returns when all other threads have slept for a while, each in what it calls.
+/// Returns when all other threads have been blocked for a while.
 inline void await_sleep() {
   int times = 0;
   const bool asleep = eventually([&] {

@@ -12,9 +12,10 @@
 
 namespace redis_lock_test {
 
-/// Acquires a lock with async_lock_for(), and waits for the callback. Returns false at the limit, or
-/// if the wait was cancelled. Throws the error that the callback is given. `should_cancel` is called
-/// once with the future of the result, may wait for it, and returns whether to cancel the wait.
+/// Acquires a lock with async_lock_for(), and waits for the callback. Returns false at the limit,
+/// or if the wait was cancelled. Throws the error that the callback is given. `should_cancel` is
+/// called once with the future of the result, may wait for it, and returns whether to cancel the
+/// wait.
 template <class L, class Rep, class Period, class ShouldCancel>
 [[nodiscard]] bool acquire_by_callback_unless(L& lock,
                                               const std::chrono::duration<Rep, Period>& limit,
@@ -46,7 +47,7 @@ template <class L, class Rep, class Period>
   });
 }
 
-/// A lock that is only acquired so.
+/// A lock whose acquisitions all use async_lock_for().
 template <class L>
 class Awaited {
  public:
@@ -68,7 +69,7 @@ class Awaited {
     return try_lock_for(left + std::chrono::microseconds{1});  // what a double cannot hold
   }
 
-  /// Waits for the reply, as a holder without a thread need not.
+  /// Waits for the reply to the release, which an asynchronous holder need not do.
   void unlock() {
     std::error_code error;
     lock_.unlock(error);

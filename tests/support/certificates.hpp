@@ -14,7 +14,7 @@ struct Certificate {
   std::string cert_file, key_file;
 };
 
-/// Issues certificates with the program openssl, as files in a temporary folder that goes with it.
+/// Issues certificates with the program openssl, in a folder that the destructor removes.
 class Authority {
  public:
   explicit Authority(const std::string& name) {
@@ -24,7 +24,8 @@ class Authority {
   [[nodiscard]] std::string ca_file() const { return folder() + "/ca.crt"; }
   [[nodiscard]] const std::string& folder() const { return folder_.path(); }
 
-  /// For `names` such as "DNS:localhost,IP:127.0.0.1". With a `validity` below zero, it expired yesterday.
+  /// Issues a certificate for `names`, such as "DNS:localhost,IP:127.0.0.1". If `validity` is
+  /// negative, the certificate expired yesterday.
   [[nodiscard]] Certificate issue(const std::string& names,
                                   std::chrono::hours validity = std::chrono::hours{1}) {
     const auto file = std::to_string(++issued_);
@@ -35,7 +36,7 @@ class Authority {
     return {folder() + '/' + file + ".crt", folder() + '/' + file + ".key"};
   }
 
-  /// The key of a certificate in a file that needs a pass phrase.
+  /// Returns a file with the certificate's key, encrypted with a pass phrase.
   [[nodiscard]] std::string lock_up(const Certificate& certificate) const {
     auto path = certificate.key_file + ".encrypted";
     run("pkey -aes128 -passout pass:open -in " + certificate.key_file + " -out " + path);

@@ -34,7 +34,7 @@ struct Exit {
 
 #ifdef _WIN32
 
-/// Gives all other threads time to come to rest: Windows does not tell whether they have.
+/// Gives all other threads time to block. Windows does not report whether they have.
 [[nodiscard]] inline bool all_others_sleep() {
   std::this_thread::sleep_for(50ms);
   return true;
@@ -65,7 +65,7 @@ class Child {
 #endif
 #endif
 
-/// Do all other threads of this process sleep?
+/// Returns whether all other threads of this process sleep.
 [[nodiscard]] inline bool all_others_sleep() {
   for (const auto& task : std::filesystem::directory_iterator{"/proc/self/task"}) {
     if (task.path().filename() == std::to_string(::gettid())) continue;
@@ -76,17 +76,17 @@ class Child {
   return true;
 }
 
-/// AddressSanitizer of clang 14 does not mind its allocator at a fork: if another thread is in it then, the
-/// child waits for ever. So with it, lets the other threads come to rest first.
+/// With AddressSanitizer, waits until the other threads sleep. In clang 14, its allocator is not
+/// fork-safe: if another thread is allocating during fork(), the child hangs.
 inline void let_threads_rest() {
 #ifdef REDIS_LOCK_TEST_WITH_ASAN
   static_cast<void>(eventually(all_others_sleep, std::chrono::seconds{1}));
 #endif
 }
 
-/// A forked process that runs a function and leaves by _exit with what it returned: no destructor
-/// of the test runs twice. An exception is exit code 111. Killed, if it still runs, by the destructor, but not by that of
-/// a copy in another child; and with the thread that forked it.
+/// A forked process that runs a function, and passes the result to _exit(), so that no destructor
+/// of the test runs twice. An exception gives exit code 111. The process is killed when the forking
+/// thread ends, and by the destructor, except by that of a copy in another child.
 class Child {
  public:
   template <class Function>
@@ -127,7 +127,7 @@ class Child {
     if (!exit_) ::kill(pid_, signal);
   }
 
-  /// Stops it as a debugger or a suspended machine would; it is stopped when this returns.
+  /// Pauses the process, as a debugger would, and returns once it is paused.
   void pause() const {
     ::kill(pid_, SIGSTOP);
     siginfo_t ignored{};
@@ -137,13 +137,13 @@ class Child {
 
   [[nodiscard]] bool running() { return !poll(); }
 
-  /// Waits until it ends; nothing when it has not by `timeout`.
+  /// Waits until the process ends. Returns nothing if it still runs after `timeout`.
   [[nodiscard]] std::optional<Exit> wait(std::chrono::milliseconds timeout = 3 * patience) {
     static_cast<void>(eventually([this] { return poll().has_value(); }, timeout));
     return exit_;
   }
 
-  /// Waits until it ends and tells its exit code; -1 when it was killed or has not ended.
+  /// Waits for the exit code. Returns -1 if the process was killed, or still runs after `timeout`.
   [[nodiscard]] int exit_code(std::chrono::milliseconds timeout = 3 * patience) {
     return wait(timeout).value_or(Exit{}).code;
   }

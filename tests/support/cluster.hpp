@@ -40,7 +40,7 @@ class ClusterFleet final : public Members {
     return static_cast<int>(some_running().redis().integer("CLUSTER", "KEYSLOT", key));
   }
 
-  /// The master of this slot, as the masters that run agree about it.
+  /// Returns the master of this slot, on which the running masters agree.
   [[nodiscard]] Index owner_of(int slot) {
     std::optional<Index> owner;
     require_soon("no owner of slot " + std::to_string(slot), [&]() -> std::string {
@@ -64,7 +64,7 @@ class ClusterFleet final : public Members {
   [[nodiscard]] std::vector<Index> masters() {
     return members_that([this](Index i) { return members_[i]->is_master(); });
   }
-  /// A master that is not this one.
+  /// Returns a master other than `than`.
   [[nodiscard]] Index another_master(Index than) {
     for (const auto index : masters()) {
       if (index != than) return index;
@@ -84,7 +84,7 @@ class ClusterFleet final : public Members {
     for (const auto replica : replicas_of(master)) member(replica).catch_up_with(member(master));
   }
 
-  /// A name that begins so, whose slot this master has.
+  /// Returns a lock name that starts with `beginning`, and whose slot belongs to `master`.
   [[nodiscard]] std::string name_at(Index master, const std::string& beginning) {
     for (int i = 0;; ++i) {
       auto name = beginning + std::to_string(i);
@@ -92,7 +92,7 @@ class ClusterFleet final : public Members {
     }
   }
 
-  /// When a replica of this master takes over from it.
+  /// Starts watching for the time at which a replica replaces `master`.
   [[nodiscard]] std::unique_ptr<FirstTimeTrue> next_promotion(Index master) {
     auto replicas = std::make_shared<std::vector<Redis>>();
     for (const auto replica : replicas_of(master)) replicas->push_back(members_[replica]->client());
@@ -103,7 +103,8 @@ class ClusterFleet final : public Members {
     });
   }
 
-  /// Ends a replica of this master for good, and starts another one at a new address. All members must run.
+  /// Permanently ends a replica of `master`, and starts another at a new address. All members must
+  /// be running.
   void replace(Index replica, Index master) {
     const auto gone = id_of(replica);
     members_.at(replica) = new_node();
@@ -146,7 +147,7 @@ class ClusterFleet final : public Members {
       require_ok(fleet_.member(from_).redis().send(words), "NOKEY");
     }
 
-    /// Moves all keys, and has all masters know the new owner.
+    /// Moves all keys, and announces the new owner to all masters.
     void finish() {
       for (;;) {
         const auto keys =
@@ -169,8 +170,8 @@ class ClusterFleet final : public Members {
   };
 
   void migrate(int slot, Index to) { Migration{*this, slot, to}.finish(); }
-  /// Moves the slots from `first` to `last` by the atomic migration of Valkey 9, and waits until all
-  /// masters know the new owner. One master must have all these slots. Throws on other servers.
+  /// Moves the slots from `first` to `last` by the atomic migration of Valkey 9, and waits until
+  /// all masters know the new owner. One master must have all these slots. Throws on other servers.
   void migrate_atomically(int first, int last, Index to) {
     require_ok(
         member(owner_of(first))
@@ -178,7 +179,7 @@ class ClusterFleet final : public Members {
             .command("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", first, last, "NODE", id_of(to)));
     require_soon("the migration", [&] { return owner_of(last) == to ? "" : "it has not ended"; });
   }
-  /// Has only the source know that the slot is to move; or no server any more.
+  /// Marks the slot as migrating, but only on its current master.
   void set_migrating(int slot, Index to) { set_slot(owner_of(slot), slot, "MIGRATING", to); }
   void set_stable(int slot) {
     require_ok(member(owner_of(slot)).redis().command("CLUSTER", "SETSLOT", slot, "STABLE"));
@@ -221,7 +222,8 @@ class ClusterFleet final : public Members {
   [[nodiscard]] std::unique_ptr<Member> new_node() {
     return new_member({"--cluster-enabled", "yes", "--cluster-node-timeout",
                        std::to_string(std::chrono::milliseconds{node_timeout}.count()),
-                       // However long ago a replica heard of its master: it takes over.
+                       // A replica takes over however long it has been disconnected from its
+                       // master.
                        "--cluster-replica-validity-factor", "0"});
   }
   void meet(Index one, Index other) {

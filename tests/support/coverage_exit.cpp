@@ -1,5 +1,5 @@
-// For tests/coverage.sh, which links it into the tests with --wrap=_exit: a forked child leaves by _exit,
-// and its counters would be lost.
+// Saves the coverage counters of a forked child, which _exit() would lose. tests/coverage.sh links
+// this file into the tests with --wrap=_exit.
 
 extern "C" {
 void __gcov_dump();                   // NOLINT: the names are the compiler's and the linker's

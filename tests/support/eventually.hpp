@@ -12,7 +12,7 @@ using namespace std::chrono_literals;
 /// valgrind, and never waited for in full when the code is right.
 inline constexpr std::chrono::seconds patience{20};
 
-/// Polls `predicate` until it is true (then true) or `timeout` is over (then false).
+/// Polls `predicate` until it is true. Returns false if `timeout` elapses first.
 template <class Predicate>
 [[nodiscard]] bool eventually(Predicate&& predicate, std::chrono::milliseconds timeout = patience) {
   const auto deadline = std::chrono::steady_clock::now() + timeout;
@@ -28,7 +28,7 @@ inline void sleep_past(std::chrono::steady_clock::time_point time) {
   while (std::chrono::steady_clock::now() < time) std::this_thread::sleep_until(time);
 }
 
-/// Time that has passed since it was made.
+/// Measures the time since its construction.
 class Stopwatch {
  public:
   [[nodiscard]] std::chrono::milliseconds elapsed() const {

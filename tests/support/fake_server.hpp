@@ -13,12 +13,12 @@
 
 namespace redis_lock_test {
 
-/// A server that answers whatever a test wants: garbage, nothing, or what some other server would say.
+/// A server whose replies the test chooses: garbage, nothing, or those of another kind of server.
 class FakeServer : public Service {
  public:
-  /// Gets the bytes of one connection that have come and that it has not yet taken off the front of
-  /// `received`. Returns what is to be sent ("" for silence), or nothing: then the connection is
-  /// closed. Called in the server's thread, for one connection at a time.
+  /// A function that consumes a connection's bytes from the front of `received`, and returns the
+  /// bytes to send, which may be empty. If it returns no value, the connection is closed. It runs
+  /// on the server's thread, for one connection at a time.
   using Answer = std::function<std::optional<std::string>(std::string& received)>;
 
   explicit FakeServer(Answer answer, Transport transport = Transport::tcp)
@@ -43,7 +43,7 @@ class FakeServer : public Service {
     };
   }
 
-  /// Answers each command with the bytes that `reply` gives for it, nothing: closes.
+  /// Replies to each command with the result of `reply`, or disconnects if there is no result.
   static Answer each_command(std::function<std::optional<std::string>(const Command&)> reply) {
     return [reply = std::move(reply)](std::string& received) -> std::optional<std::string> {
       std::string bytes;
@@ -77,7 +77,7 @@ class FakeServer : public Service {
     }
   }
 
-  /// False: the connection is over.
+  /// Returns false if the connection has ended.
   bool serve(Connection& connection) {
     char buffer[16384];
     const auto count = system::recv(connection.socket.get(), buffer, sizeof buffer, 0);

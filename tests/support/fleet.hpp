@@ -29,13 +29,14 @@ inline void PrintTo(Harm harm, std::ostream* stream) {
   *stream << (harm == Harm::kill ? "Killed" : "Frozen");
 }
 
-/// A server of a fleet, which a test may harm. `Server` is a ServerProcess with endpoint() and restart().
+/// A server of a fleet, which a test may kill or freeze. `Server` is a ServerProcess with
+/// endpoint() and restart().
 template <class Server>
 class FleetServer {
  public:
-  /// The test's own client of it, for one thread at a time. Not while it is frozen.
+  /// Returns the test's own client, for one thread at a time. Do not use it on a frozen server.
   [[nodiscard]] Redis& redis() { return *redis_; }
-  /// Another one.
+  /// Returns a new client of this server.
   [[nodiscard]] Redis client() const { return Redis{server_->endpoint()}; }
 
   [[nodiscard]] bool is_running() const { return state_ == State::running; }
@@ -48,7 +49,7 @@ class FleetServer {
     state_ = State::frozen;
   }
   void suffer(Harm harm) { harm == Harm::kill ? kill() : freeze(); }
-  /// Goes on if it was frozen, starts without its data if it was killed.
+  /// Resumes a frozen server, or restarts a killed server without its data.
   void revive() {
     if (state_ == State::frozen) server_->resume();
     if (state_ == State::killed) server_->restart();
@@ -57,7 +58,7 @@ class FleetServer {
 
  protected:
   FleetServer() = default;
-  /// Starts it. To be called by each constructor.
+  /// Starts the server. Each constructor must call this function.
   template <class... Arguments>
   void start(Arguments&&... arguments) {
     server_ = std::make_unique<Server>(std::forward<Arguments>(arguments)...);
@@ -73,8 +74,8 @@ class FleetServer {
   State state_ = State::running;
 };
 
-/// One redis-server of several. It listens at a port that its neighbours find it at again after a restart,
-/// and, where there are any, on a Unix socket for the test's own client.
+/// One redis-server of a fleet. It keeps its port across restarts, so that the other servers find
+/// it again. If the system has Unix sockets, the test's own client uses one.
 class Member : public FleetServer<RedisServer> {
  public:
   explicit Member(const std::string& password, std::vector<std::string> arguments = {}) {
@@ -92,7 +93,7 @@ class Member : public FleetServer<RedisServer> {
 
   [[nodiscard]] bool is_master() { return redis().command("ROLE").elements.at(0).text == "master"; }
 
-  /// Cuts its replication off, until mend_replication(): what its master writes does not reach it.
+  /// Keeps the master's writes from reaching this replica, until mend_replication().
   void break_replication() {
     redis().say("CONFIG SET masterauth wrong");
     redis().say("CLIENT KILL TYPE master");
@@ -112,7 +113,7 @@ class Member : public FleetServer<RedisServer> {
     if (!eventually(has_all)) throw std::runtime_error("the replica does not catch up");
   }
 
-  /// How many replicas get all that it is told.
+  /// Returns how many replicas receive this server's writes.
   [[nodiscard]] std::size_t online_replicas() {
     std::size_t count = 0;
     const auto all = redis().string("INFO", "replication").value_or("");
@@ -126,12 +127,12 @@ class Member : public FleetServer<RedisServer> {
   const std::uint16_t port_ = lasting_port();
 };
 
-/// Notes when something happens that can only be seen by asking.
+/// Records when a condition that must be polled first becomes true.
 class FirstTimeTrue {
  public:
   using Time = std::chrono::steady_clock::time_point;
 
-  /// Asks `happened()` in a thread of its own, about each millisecond; one that throws is a no.
+  /// Polls `happened()` on a new thread, about every millisecond. An exception counts as false.
   explicit FirstTimeTrue(std::function<bool()> happened)
       : thread_{[this, happened = std::move(happened)] {
           while (!stopping_) {
@@ -154,7 +155,7 @@ class FirstTimeTrue {
 
   [[nodiscard]] bool has_come() const { return at_.load() != Time{}; }
 
-  /// Waits for it. Throws when it does not come.
+  /// Waits until the condition is true, and returns when that happened. Throws after a timeout.
   [[nodiscard]] Time wait() const {
     if (!eventually([this] { return has_come(); }, 2 * patience))
       throw std::runtime_error("what the test waits for did not happen");
@@ -167,7 +168,7 @@ class FirstTimeTrue {
   std::thread thread_;
 };
 
-/// Throws what `missing()` says if it says anything for so long.
+/// Waits until `missing()` returns an empty text. After a timeout, throws its last text.
 template <class Missing>
 void require_soon(const std::string& what, Missing&& missing) {
   std::string reason;
@@ -195,11 +196,11 @@ class Members {
     throw std::runtime_error("no member of the fleet is at " + address);
   }
 
-  /// Waits until the fleet could bear a fault of any master.
+  /// Waits until the fleet could survive the failure of any master.
   void await_stability() {
     require_soon("the fleet does not get stable", [this] { return unrest(); });
   }
-  /// Whether it could now. Not while a member is frozen.
+  /// Returns whether the fleet could survive a master's failure now. No member may be frozen.
   [[nodiscard]] bool is_stable() {
     try {
       return unrest().empty();
@@ -212,11 +213,11 @@ class Members {
   explicit Members(std::string password) : password_(std::move(password)) {}
   ~Members() = default;
 
-  /// Starts one at an address of its own.
+  /// Starts a member at a new address.
   [[nodiscard]] std::unique_ptr<Member> new_member(const std::vector<std::string>& arguments) {
     return despite_taken_ports([&] { return std::make_unique<Member>(password_, arguments); });
   }
-  /// Those that run and are so.
+  /// Returns the running members that meet the condition.
   template <class Condition>
   [[nodiscard]] std::vector<Index> members_that(const Condition& are_so) {
     std::vector<Index> found;
@@ -232,7 +233,7 @@ class Members {
       member->mend_replication(password_);
     }
   }
-  /// What is not yet as it should be; nothing: all is well.
+  /// Returns why the fleet is not stable yet, or an empty string if it is stable.
   [[nodiscard]] virtual std::string unrest() = 0;
 
   const std::string password_;

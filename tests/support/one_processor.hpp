@@ -7,7 +7,8 @@
 
 namespace redis_lock_test {
 
-/// Confines a thread (0: the calling one) to one of its processors while it lives, and what it starts meanwhile.
+/// Pins a thread to one processor for the lifetime of this object. Threads and processes that the
+/// thread starts meanwhile inherit that. Thread 0 means the calling thread.
 class OneProcessor {
  public:
   explicit OneProcessor(pid_t thread = 0) : thread_(thread) {

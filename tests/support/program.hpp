@@ -15,10 +15,11 @@
 
 namespace redis_lock_test {
 
-/// Another program that runs beside the test, as a Child. It dies with the *thread* that started it.
+/// A program that runs beside the test. It is killed when the *thread* that started it ends.
 class Program {
  public:
-  /// Starts the program that the first word names, without any of the test's files. It writes to the end of `output`.
+  /// Starts the program that the first word names, without the test's open files. Its output is
+  /// appended to the file `output`.
   void start(std::vector<std::string> words, const std::string& output = "/dev/null") {
     std::vector<char*> argv;  // before the fork, as a child must not allocate
     for (auto& word : words) argv.push_back(word.data());
@@ -34,16 +35,16 @@ class Program {
 
   [[nodiscard]] pid_t pid() const { return process_ ? process_->pid() : 0; }
 
-  /// Returns how it ended by itself.
+  /// Returns how the program ended, unless it still runs or kill() has ended it.
   [[nodiscard]] std::optional<Exit> exit() { return process_ ? process_->wait(0ms) : std::nullopt; }
-  /// Whether it does not run.
+  /// Returns whether the program is not running.
   [[nodiscard]] bool has_ended() { return !process_ || !process_->running(); }
-  /// Whether there is no such program, if it has ended.
+  /// Returns whether the process has ended because the program does not exist.
   [[nodiscard]] bool is_missing() { return process_ && process_->exit_code(0ms) == 127; }
 
-  /// SIGKILL.
+  /// Sends SIGKILL.
   void kill() { process_.reset(); }
-  /// SIGSTOP; stopped when this returns.
+  /// Sends SIGSTOP, and returns once the program is paused.
   void pause() {
     if (process_) process_->pause();
   }

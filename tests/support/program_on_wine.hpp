@@ -11,9 +11,10 @@
 
 namespace redis_lock_test {
 
-/// Another program that runs beside the test. Under wine a test cannot start or stop a program of the system below. So
-/// tests/windows/keeper.py does that, which listens at the port REDIS_LOCK_TEST_KEEPER. Each connection to it is one
-/// program, and ends it when it is closed: by the destructor, or with the test.
+/// A program that runs beside the test. Under wine, a test cannot start or stop a program of the
+/// host system, so it asks tests/windows/keeper.py, at the port REDIS_LOCK_TEST_KEEPER. Each
+/// connection to the keeper stands for one program, which ends when the destructor or the test's
+/// exit closes the connection.
 class Program {
  public:
   void start(const std::vector<std::string>& words) {

@@ -19,11 +19,11 @@
 
 namespace redis_lock_test {
 
-/// What befalls one command on its way through a Proxy.
+/// A fault that a Proxy injects into one command.
 enum class Fault {
   lose_request,          ///< it does not reach the server; the connection is closed
   lose_reply,            ///< it runs; the connection is closed instead of the reply
-  lose_reply_and_stall,  ///< it runs; neither its reply nor any later byte comes, and nothing is closed
+  lose_reply_and_stall,  ///< it runs; the connection stays open, but delivers no more replies
   cut_reply              ///< it runs; half of the reply comes, then the connection is closed
 };
 
@@ -41,7 +41,8 @@ class Proxy : public Service {
   }
   ~Proxy() { stop(); }
 
-  /// The next `times` commands of that name (in upper case; empty: of any) meet `fault`; but `spared` ones do not before.
+  /// Injects `fault` into `times` commands with this upper-case name, after letting `spared` of
+  /// them pass. An empty name matches every command.
   void inject(const std::string& command, Fault fault, int times = 1, int spared = 0) {
     change([&] {
       for (int i = 0; i < times; ++i) faults_.push_back({command, fault, i == 0 ? spared : 0});
@@ -53,7 +54,7 @@ class Proxy : public Service {
     const std::lock_guard lock{mutex_};
     return faults_.size();
   }
-  /// Those that have met no command do not come any more.
+  /// Removes the injected faults that have not occurred yet.
   void withdraw_faults() {
     const std::lock_guard lock{mutex_};
     faults_.clear();
@@ -67,15 +68,15 @@ class Proxy : public Service {
   /// New connections go to `server` from now on. Open ones stay where they are, as with HAProxy.
   void lead_to(const redis_lock::Endpoint& server) { set(server_, server); }
 
-  /// The connections that are open now carry nothing any more, and neither side is told.
+  /// Drops all further traffic of the open connections, without closing them.
   void silence_connections() {
     change([this] {
       for (auto& link : links_) link.held = link.stalled = true;
     });
   }
 
-  /// While on, new connections are closed as soon as they are accepted: the server is gone, until it
-  /// is switched off again. Open connections stay.
+  /// While on, new connections are closed as soon as they are accepted, as if the server were down.
+  /// Open connections stay.
   void refuse_connections(bool on = true) { set(refusing_, on); }
 
   /// While paused nothing moves in either direction and nothing is closed: a network that stalls.
@@ -89,15 +90,16 @@ class Proxy : public Service {
   /// follows on its connection: as after a lost packet, other connections overtake it. It arrives
   /// after deliver_held(), also if the client has hung up meanwhile.
   void hold(const std::string& command) { set(hold_, command); }
-  /// Likewise, but holds the command of this number from now on, whatever its name is. 0: none.
+  /// Holds the `number`th command from now on, whatever its name, until deliver_held(). 0 holds
+  /// none.
   void hold(int number) { set(hold_in_, number); }
   /// Returns whether the command that hold() is to stop has come.
   [[nodiscard]] bool holds() const {
     const std::lock_guard lock{mutex_};
     return std::any_of(links_.begin(), links_.end(), [](const Link& link) { return link.held; });
   }
-  /// From now on each command of that name (in upper case), and what follows on its connection, comes
-  /// to the server that much later: other connections overtake it.
+  /// Delays each further command with this upper-case name, and what follows on its connection, so
+  /// that other connections overtake it.
   void delay_requests(const std::string& command, std::chrono::milliseconds delay) {
     change([&] {
       late_ = command;
@@ -207,7 +209,7 @@ class Proxy : public Service {
     return watched;
   }
 
-  /// Returns how long to wait for the sockets, in milliseconds: shortly if there is something to send, now or later.
+  /// Returns the timeout for poll() in milliseconds, which is short while data waits to be sent.
   int timeout() const {
     const bool has_more = std::any_of(links_.begin(), links_.end(), [](const Link& link) {
       return !link.to_client.empty() || link.held_until != Clock::time_point::max() ||
@@ -216,7 +218,8 @@ class Proxy : public Service {
     return has_more && !paused_ ? 1 : -1;
   }
 
-  /// Without the mutex while it connects: a frozen server whose queue is full would keep it until it is resumed.
+  /// Releases the mutex while connecting, because a frozen server with a full backlog blocks
+  /// connect() until the server resumes.
   void accept_clients(std::unique_lock<std::mutex>& lock) {
     while (true) {
       auto client = accept();
@@ -329,7 +332,7 @@ class Proxy : public Service {
     }
   }
 
-  /// Reads all there is. False: the other side is gone.
+  /// Reads all available bytes. Returns false if the peer has disconnected.
   static bool receive(const Socket& from, std::string& into) {
     char buffer[65536];
     while (true) {
@@ -340,7 +343,7 @@ class Proxy : public Service {
     }
   }
 
-  /// Sends what can be sent, and takes it off `bytes`. False: the other side is gone.
+  /// Sends what fits, and removes it from `bytes`. Returns false if the peer has disconnected.
   static bool send(const Socket& to, std::string& bytes) {
     while (!bytes.empty()) {
       const auto count = system::send(to.get(), bytes.data(), bytes.size(), system::no_signal);

@@ -84,8 +84,8 @@ inline Context connect_hiredis(const redis_lock::Endpoint& endpoint) {
   return context;
 }
 
-/// A plain client for the test's own look at Redis, independent of the code under test. Connects
-/// when first used, and anew after an error or a fork. For one thread at a time.
+/// A plain client with which a test inspects Redis, independent of the code under test. It connects
+/// at its first use, and again after an error or a fork. For one thread at a time.
 class Redis {
  public:
   explicit Redis(const std::string& uri) : Redis(redis_lock::Endpoint::parse(uri)) {}
@@ -190,7 +190,8 @@ class Redis {
     return ids;
   }
 
-  /// Has this member of a cluster serve the slots from `first` to before `end`, or all. Redis 6 has no ADDSLOTSRANGE.
+  /// Assigns the slots from `first` up to, but excluding, `end` to this member of a cluster. Redis
+  /// 6 has no ADDSLOTSRANGE.
   void add_slots(int first = 0, int end = 16384) {
     std::vector<std::string> words{"CLUSTER", "ADDSLOTS"};
     for (int slot = first; slot < end; ++slot) words.push_back(std::to_string(slot));
@@ -228,8 +229,8 @@ class Redis {
     return reply;
   }
 
-  /// A connection whose other end is open as far as one can see: hiredis dies of SIGPIPE when it
-  /// writes to one that is not.
+  /// Returns a connection that the server does not seem to have closed. hiredis raises SIGPIPE when
+  /// it writes to a closed connection.
   redisContext* connected() {
     if (context_ && process_ != ::getpid()) context_.reset();
     if (context_) {

@@ -30,17 +30,17 @@ inline constexpr auto any_transport = Transport::own_address;
 inline constexpr auto any_transport = Transport::unix_socket;
 #endif
 
-/// A redis-server of the test's own, in a temporary folder; nothing is written to disk. It is up when
-/// the constructor returns, and gone after the destructor. Start it in the main thread, or in one that
-/// lives as long: see ServerProcess. Paused, it accepts connections and answers nothing. Killed, it loses its data.
+/// A private redis-server in a temporary folder, which by default saves no data. It runs from the
+/// constructor until the destructor. Start it in the main thread, or in one that lives as long: see
+/// ServerProcess. While paused, it accepts connections, but does not reply.
 ///
 /// The environment variable REDIS_LOCK_TEST_SERVER names another program than redis-server. With
 /// REDIS_LOCK_TEST_ACL, endpoint() and uri() name a user of the least rights: see least_rights.hpp.
 class RedisServer : public ServerProcess {
  public:
-  /// `arguments` go to the server as they are, e.g. {"--requirepass", "secret"}; `password` is
-  /// the one by which the server is asked whether it is up. Over TLS they must name the certificate.
-  /// If there is a `port`, it listens there, too.
+  /// `arguments` are passed to the server, for example {"--requirepass", "secret"}. With TLS, they
+  /// must name the certificate. `password` is used to check that the server is up. If `port` is not
+  /// 0, the server also listens there.
   explicit RedisServer(Transport transport = any_transport, std::vector<std::string> arguments = {},
                        std::string password = {}, std::uint16_t port = 0)
       : arguments_(std::move(arguments)), port_(port) {
@@ -68,8 +68,7 @@ class RedisServer : public ServerProcess {
 
   [[nodiscard]] const redis_lock::Endpoint& endpoint() const { return endpoint_; }
 
-  /// Where the test's own client, which knows no TLS, finds a server that speaks nothing else: it
-  /// listens on a Unix socket too.
+  /// Returns the Unix socket of a TLS server, for the test's own client, which has no TLS.
   [[nodiscard]] redis_lock::Endpoint without_tls() const {
     auto endpoint = endpoint_;
     if (std::exchange(endpoint.tls, std::nullopt))
@@ -89,7 +88,7 @@ class RedisServer : public ServerProcess {
     return uri_of(endpoint_, user, parameters);
   }
 
-  /// An empty server at the same place.
+  /// Restarts the server at the same address. Without persistence, it loses its data.
   void restart() {
     kill();
     start();
@@ -118,9 +117,9 @@ class RedisServer : public ServerProcess {
   redis_lock::Endpoint endpoint_;
 };
 
-/// Where tests that share a server find it: REDIS_LOCK_TEST_URL, or a private server that lives as
-/// long as the process. It may answer late: a busy machine runs other tests, too. Call it in the main thread first (see
-/// RedisServer).
+/// Returns the URI of the server that tests share: REDIS_LOCK_TEST_URL, or a private server that
+/// lives as long as the process. It may reply late on a busy machine. Make the first call in the
+/// main thread: see RedisServer.
 inline std::string test_uri() {
   if (const char* const url = std::getenv("REDIS_LOCK_TEST_URL")) return url;
   static const RedisServer server;

@@ -30,8 +30,8 @@ inline std::optional<Line> read_line(std::string_view bytes, std::size_t at) {
 
 }  // namespace detail
 
-/// Takes the first complete command off the front of `bytes`; nothing when none is there in full. Servers ignore empty
-/// lines.
+/// Removes the first command from `bytes`, and returns it. Returns nothing if it is incomplete.
+/// Skips empty lines, as servers do.
 inline std::optional<Command> take_command(std::string& bytes) {
   while (bytes.compare(0, 2, "\r\n") == 0) bytes.erase(0, 2);
   if (bytes.empty()) return std::nullopt;
@@ -84,7 +84,7 @@ inline std::string encode(const Command& command) {
   return bytes;
 }
 
-/// What a sentinel says of a master at this port.
+/// Returns a sentinel's reply that names a master at this port.
 inline std::string master_at(int port) { return encode({"127.0.0.1", std::to_string(port)}); }
 
 /// A range of CLUSTER SLOTS whose master is at this port, and may have an id.

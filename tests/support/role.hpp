@@ -26,8 +26,8 @@
 
 namespace redis_lock_test {
 
-/// Ways to hold a name: a Lock, a QuorumLock, a writer or reader of a SharedLock, and the only
-/// permit of a Semaphore. A situation that can befall any holder is one test over these.
+/// The kinds of holders: a Lock, a QuorumLock, a writer or reader of a SharedLock, and the only
+/// permit of a Semaphore. A test that applies to any holder runs once for each role.
 enum class Role { lock, quorum, writer, reader, permit };
 
 [[nodiscard]] inline std::string name_of(Role role) {
@@ -42,9 +42,9 @@ inline const std::vector<Role> all_roles{Role::lock, Role::quorum, Role::writer,
 inline const std::vector<Role> single_server_roles{Role::lock, Role::writer, Role::reader,
                                                    Role::permit};
 
-/// One object that takes a name in a role. A thread of its own makes all calls, because a reading
-/// belongs to a thread. The members that begin with start_ do not wait for their call; the others
-/// throw what the call throws.
+/// A lock object in one role. Its own thread makes all calls, because a read lock belongs to a
+/// thread. The members that begin with start_ do not wait for their call. The others throw what the
+/// call throws.
 class LockActor {
  public:
   using milliseconds = std::chrono::milliseconds;
@@ -103,7 +103,7 @@ class LockActor {
       return !error;
     });
   }
-  /// Releases it. Tells errors to on_error only.
+  /// Releases the lock, and reports errors only to on_error.
   void unlock() {
     later([](auto& lock) { return lock.unlock(), true; }).get();
   }
@@ -114,7 +114,7 @@ class LockActor {
   void extend(milliseconds lease) {
     later([lease](auto& lock) { return lock.extend(lease), true; }).get();
   }
-  /// Returns why it was lost. None for readers: only their events tell.
+  /// Returns why the lock was lost. Returns none for a reader, whose events have the reason.
   [[nodiscard]] redis_lock::LossReason loss_reason() {
     auto reason = redis_lock::LossReason::none;
     later([&reason](auto& lock) { return reason = lock.loss_reason(), true; }).get();
@@ -122,7 +122,7 @@ class LockActor {
   }
 
  private:
-  /// Has the thread call `function` with the object; for a reader it is a Reading.
+  /// Calls `function` with the lock object, on the actor's thread. A reader's object is a Reading.
   template <class Function>
   std::future<bool> later(Function function) {
     std::packaged_task<bool()> task{[this, function = std::move(function)]() mutable -> bool {

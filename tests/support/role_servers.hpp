@@ -17,8 +17,8 @@
 
 namespace redis_lock_test {
 
-/// The servers that a role needs: one, or the three nodes of a QuorumLock. Looks at one name there,
-/// and does to all of them what a test wants done.
+/// The servers that a role needs: one, or the three nodes of a QuorumLock. Inspects one lock on
+/// them, and applies each fault to all of them.
 class RoleServers : public QuorumServers {
  public:
   explicit RoleServers(Role role, std::string name = "name")
@@ -79,8 +79,8 @@ class RoleServers : public QuorumServers {
     return longest;
   }
 
-  /// Has another holder, which never dies, keep this role out. The last node of a QuorumLock may be released a little later
-  /// than the others.
+  /// Blocks this role with another holder, which never crashes. The last node of a QuorumLock may
+  /// be released slightly later than the others.
   void block() {
     for (auto& redis : all()) {
       const auto blocks = [&] {
@@ -91,7 +91,8 @@ class RoleServers : public QuorumServers {
       if (!eventually(blocks)) throw std::runtime_error("the name is held already");
     }
   }
-  /// Releases what block() took, and wakes a waiter. A QuorumLock waits at its first node, so that one comes last.
+  /// Releases what block() took, and wakes a waiter. A QuorumLock waits at its first node, so that
+  /// node is released last.
   void unblock() {
     for (auto i = size(); i-- > 0;) {
       // The default limits of 1 s would fail the test if the machine stalls.
@@ -116,7 +117,7 @@ class RoleServers : public QuorumServers {
     }
   }
 
-  /// Waits until so many clients sleep in a blocking command.
+  /// Waits until `count` clients are in a blocking command.
   [[nodiscard]] bool are_waiting(long long count) {
     return eventually([&] { return sum("blocked_clients") == count; });
   }
@@ -135,7 +136,8 @@ class RoleServers : public QuorumServers {
  private:
   static constexpr auto other_holder = "another holder";
 
-  /// Returns whether these are ids of one acquisition. Those of a QuorumLock may end with other digits on each node.
+  /// Returns whether both ids belong to one acquisition. A QuorumLock's ids may end with different
+  /// digits on each node.
   [[nodiscard]] bool is_of_one(const std::string& one, const std::string& other) const {
     constexpr std::size_t digits = 4;
     if (role_ != Role::quorum || one.size() < 32 || other.size() < 32) return one == other;

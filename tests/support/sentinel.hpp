@@ -66,9 +66,9 @@ class SentinelServer : public ServerProcess {
   void restart() {
     start({configuration_, "--sentinel"}, log_,
           [this] { return Redis{endpoint_}.string("PING") == "PONG"; });
-    // Faster than with the periods of real life, of several seconds each. Where a server does not know
-    // this command, all is only slower. A lost link is made again after a ping-period, which must be
-    // shorter than down-after. A sentinel that was frozen holds back for tilt-period.
+    // Shortens the default periods of several seconds. If the server lacks this command, the tests
+    // are only slower. A broken link is reconnected after a ping-period, which must be shorter than
+    // down-after. A sentinel that was frozen stays passive for a tilt-period.
     (void)Redis{endpoint_}.try_say(
         "SENTINEL DEBUG INFO-PERIOD 500 PING-PERIOD 400 ASK-PERIOD 200 PUBLISH-PERIOD 200 "
         "TILT-PERIOD 500");
@@ -89,7 +89,7 @@ class SentinelProcess : public FleetServer<SentinelServer> {
   [[nodiscard]] const redis_lock::Endpoint& endpoint() const { return server().endpoint(); }
   [[nodiscard]] std::string address() const { return address_of(endpoint()); }
 
-  /// Where it says that the master is.
+  /// Returns the master's address according to this sentinel.
   [[nodiscard]] std::string named_master() { return named_master(redis()); }
   static std::string named_master(Redis& redis) {
     const auto reply = redis.command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", sentinel_master_name);
@@ -97,7 +97,7 @@ class SentinelProcess : public FleetServer<SentinelServer> {
     return reply.elements[0].text + ":" + reply.elements[1].text;
   }
 
-  /// A word of what it says about the master, such as "flags".
+  /// Returns one field of this sentinel's report on the master, such as "flags".
   [[nodiscard]] std::string about_master(const std::string& field) {
     return word(redis().command("SENTINEL", "MASTER", sentinel_master_name), field);
   }
@@ -117,8 +117,8 @@ class SentinelProcess : public FleetServer<SentinelServer> {
   }
 };
 
-/// A master with two replicas, and three sentinels that watch over them. All are up and know each other
-/// when the constructor returns.
+/// A master with two replicas and three sentinels. All are up and know each other when the
+/// constructor returns.
 class SentinelFleet final : public Members {
  public:
   explicit SentinelFleet(FleetPasswords passwords = {})
@@ -146,7 +146,7 @@ class SentinelFleet final : public Members {
       addresses += (addresses.empty() ? "" : ",") + sentinels_.at(i)->address();
     return uri_by_way_of(addresses, parameters);
   }
-  /// The same by way of other sentinels: "host:port,…".
+  /// Returns a redis+sentinel:// URI with these sentinels, given as "host:port,…".
   [[nodiscard]] std::string uri_by_way_of(const std::string& addresses,
                                           const std::string& parameters) const {
     const auto user = passwords_.servers.empty() ? "" : ':' + passwords_.servers + '@';
@@ -157,7 +157,7 @@ class SentinelFleet final : public Members {
 
   [[nodiscard]] SentinelProcess& sentinel(Index index) { return *sentinels_.at(index); }
 
-  /// The present master, as the sentinel says that has the latest news.
+  /// Returns the current master, according to the sentinel with the latest configuration.
   [[nodiscard]] Index master_index() {
     std::optional<std::pair<long long, Index>> latest;
     for (auto& sentinel : sentinels_) {
@@ -170,7 +170,7 @@ class SentinelFleet final : public Members {
     return latest->second;
   }
   [[nodiscard]] Member& master() { return *members_.at(master_index()); }
-  /// The test's own client of it.
+  /// Returns the test's own client of the current master.
   [[nodiscard]] Redis& redis() { return master().redis(); }
 
   /// The present replicas, as far as they run.
@@ -183,14 +183,14 @@ class SentinelFleet final : public Members {
     for (const auto replica : replicas()) members_[replica]->catch_up_with(master());
   }
 
-  /// Does it to the present master, and says which one that was.
+  /// Applies `harm` to the current master, and returns that master's index.
   Index harm_master(Harm harm) {
     const auto index = master_index();
     members_[index]->suffer(harm);
     return index;
   }
 
-  /// A failover without any need: the old master runs on, and gets told later.
+  /// Requests a planned failover. The old master keeps running, and is demoted later.
   void fail_over() {
     for (auto& sentinel : sentinels_) {
       if (!sentinel->is_running()) continue;
@@ -219,7 +219,7 @@ class SentinelFleet final : public Members {
   void replace(Index replica) {
     auto fresh = new_replica_of(master());
     members_.at(replica) = std::move(fresh);
-    // A sentinel forgets a replica only when it is reset, and finds it again if the master still lists it.
+    // A sentinel forgets a replica only at a reset, and finds it again if the master lists it.
     require_soon("the new replica", [&] {
       const auto all = redis().string("INFO", "replication").value_or("");
       const auto is_listed = [&](Index each) {
@@ -233,7 +233,7 @@ class SentinelFleet final : public Members {
       sentinel->redis().command("SENTINEL", "RESET", sentinel_master_name);
   }
 
-  /// When a sentinel that runs now names another master than the present one (+switch-master).
+  /// Starts watching for the time at which a running sentinel reports a new master.
   [[nodiscard]] std::unique_ptr<FirstTimeTrue> next_switch() {
     auto clients = std::make_shared<std::vector<Redis>>();
     for (auto& sentinel : sentinels_) {
@@ -247,14 +247,15 @@ class SentinelFleet final : public Members {
     });
   }
 
-  /// Revives all that were killed or frozen, and waits until nothing is left of the fault: the sentinels
-  /// agree on a master that is one, with two replicas.
+  /// Revives all killed or frozen processes, and waits until the sentinels agree on a working
+  /// master with two replicas.
   void restore() {
     const auto present = master_index();
     for (auto& sentinel : sentinels_) {
       if (!sentinel->is_running()) sentinel->revive();
     }
-    // The sentinels would do it too, but take their time. If they are faster, they close the connections to that server.
+    // The sentinels would also demote the old master, but slowly. If they are first, they close the
+    // connections to that server.
     require_soon("the old master", [&] {
       revive_members();
       const auto& master = member(present);

@@ -19,12 +19,12 @@ inline std::string server_program() {
   return named != nullptr ? named : "redis-server";
 }
 
-/// A process that runs a server's program. It dies with the *thread* that started it (see Program), so that it survives no
-/// killed test: start it in the main thread, or in one that lives as long.
+/// The process of a server. It is killed when the *thread* that started it ends (see Program), so
+/// that it cannot outlive a killed test. Start it in the main thread, or in one that lives as long.
 class ServerProcess : public Program {
  public:
-  /// Starts the server's program with these arguments, and waits until `answers()`: does it serve?
-  /// Otherwise throws std::runtime_error with what stands in the file `log`.
+  /// Starts the server with these arguments, and waits until `answers()` returns true. If that
+  /// fails, throws std::runtime_error with the contents of the file `log`.
   template <class Answers>
   void start(std::vector<std::string> arguments, const std::string& log, Answers&& answers) {
     arguments.insert(arguments.begin(), server_program());

@@ -14,7 +14,8 @@
 
 namespace redis_lock_test {
 
-/// A listener where a Redis could be, with a thread of its own. What its clients find there is up to the derived class.
+/// A listening socket with its own thread, which stands in for Redis. The derived class serves the
+/// connections.
 class Service {
  public:
   Service(const Service&) = delete;
@@ -42,7 +43,7 @@ class Service {
   void start(Run run) {
     thread_ = std::thread{std::move(run)};
   }
-  /// To be called by each destructor, before `run()` loses what it uses.
+  /// Ends the thread. Each destructor must call this function before it destroys what `run()` uses.
   void stop() {
     if (owner_ != ::getpid()) return thread_.detach();  // a forked child has no such thread
     stopping_ = true;

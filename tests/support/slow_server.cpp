@@ -1,7 +1,7 @@
 // Slows a server down when it is preloaded (LD_PRELOAD): each turn of the server's event loop
 // begins with a pause. The server then behaves like one that has other work: replies come late, and
-// the commands of several clients are handled in the same turn. Unlike real work, the pause takes no
-// processor time from the tests.
+// the commands of several clients are handled in the same turn. Unlike real work, the pause takes
+// no processor time from the tests.
 
 #include <chrono>
 #include <thread>

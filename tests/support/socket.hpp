@@ -19,11 +19,11 @@
 
 namespace redis_lock_test {
 
-/// The calls of the system on sockets, in the form in which the library has them on Windows, too.
+/// The library's wrappers for socket calls, which also work on Windows.
 namespace system = redis_lock::detail::system;
 
-/// A socket that closes itself. It is shut down first, so that the peer sees the end although a forked child may hold a
-/// copy. A copy closes without telling the peer.
+/// Owns a socket. The destructor shuts the socket down first, so that the peer sees the end even if
+/// a forked child has a copy. A child only closes its copy.
 class Socket {
  public:
   Socket() = default;
@@ -42,7 +42,7 @@ class Socket {
   [[nodiscard]] system::Socket get() const { return socket_; }
   [[nodiscard]] bool is_open() const { return socket_ != system::no_socket; }
 
-  /// Returns the socket, which somebody else closes from now on.
+  /// Returns the socket, which the caller must close.
   [[nodiscard]] system::Socket give_away() { return std::exchange(socket_, system::no_socket); }
 
   void close() {
@@ -62,7 +62,8 @@ inline std::string address_of(const redis_lock::Endpoint& endpoint) {
   return endpoint.host + ':' + std::to_string(endpoint.port);
 }
 
-/// The URI of an endpoint for a user, such as "name:password", with `parameters` ("max_idle=0&…") behind.
+/// Returns the URI of an endpoint, with a `user` such as "name:password", and `parameters` such as
+/// "max_idle=0&…".
 inline std::string uri_of(const redis_lock::Endpoint& endpoint, const std::string& user,
                           const std::string& parameters) {
   const auto* const scheme = !endpoint.unix_socket.empty() ? "unix://"
@@ -133,7 +134,7 @@ inline Socket accept_at(const Socket& listener) {
   return socket;
 }
 
-/// Listens at `endpoint`, with so long a queue. Port 0 is replaced by the port that the kernel chose.
+/// Listens at `endpoint`. Port 0 is replaced by the port that the kernel has chosen.
 inline Socket listen_at(redis_lock::Endpoint& endpoint, int backlog = 512) {
   detail::SocketAddress address;
   auto length = detail::fill(address, endpoint);
@@ -151,8 +152,8 @@ inline Socket listen_at(redis_lock::Endpoint& endpoint, int backlog = 512) {
   return socket;
 }
 
-/// An address of the loopback for this process alone. What it still asks of a server that is gone must not reach the server
-/// of another test, which may have that port by now.
+/// Returns a loopback address that only this process uses. A late request to a stopped server must
+/// not reach another test's server, which may have reused the port.
 inline std::string own_address() {
   const auto id = static_cast<unsigned long>(redis_lock::detail::system::process_id());
   return "127." + std::to_string(1 + id / 62'500 % 250) + '.' + std::to_string(id / 250 % 250) +
@@ -167,8 +168,8 @@ inline std::uint16_t free_port() {
   return endpoint.port;
 }
 
-/// A free loopback port below those that the kernel takes for outgoing connections, and with a free one
-/// 10000 above it, for the bus of a Redis Cluster: one that is still free when its server comes back.
+/// Returns a free loopback port below the kernel's range for outgoing connections, so that it is
+/// still free when its server restarts. The port of the cluster bus, 10000 higher, is free too.
 inline std::uint16_t lasting_port() {
   std::random_device random;
   for (;;) {
@@ -183,7 +184,7 @@ inline std::uint16_t lasting_port() {
   }
 }
 
-/// Makes something that needs a port which another process may take at the same moment.
+/// Calls `make`, and retries if that fails, because another process may have just taken its port.
 template <class Make>
 auto despite_taken_ports(Make&& make) {
   for (int attempt = 1;; ++attempt) {
@@ -205,7 +206,7 @@ inline std::string make_temporary_folder() {
   }
 }
 
-/// An empty folder that goes with the object. In a forked child the object is a copy, and leaves it alone.
+/// A new folder, which the destructor removes, except in a forked child.
 class TemporaryFolder {
  public:
   TemporaryFolder() = default;

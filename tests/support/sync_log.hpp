@@ -7,7 +7,7 @@
 
 namespace redis_lock_test {
 
-/// What any threads add, such as those of callbacks, and the test reads.
+/// A thread-safe list, to which callbacks append, and which the test reads.
 template <class Value>
 class SyncLog {
  public:

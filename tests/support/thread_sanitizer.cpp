@@ -13,13 +13,13 @@ extern "C" {
 const char* __tsan_default_options();       // NOLINT: the names are the sanitizer's
 const char* __tsan_default_suppressions();  // NOLINT
 
-/// By default it ends a child that starts a thread after a fork from a process with several. And it sleeps for a second at the
-/// end of a program, while threads go on whose static locks are gone.
+/// By default, ThreadSanitizer ends the child of a multi-threaded process if the child starts a
+/// thread. It also sleeps for a second at exit, while threads run whose static locks are destroyed.
 const char* __tsan_default_options() { return "die_after_fork=0:atexit_sleep_ms=0"; }  // NOLINT
 
-/// The timed members of std::timed_mutex end in pthread_mutex_clocklock, which clang 14's does not
-/// know: it believes that what they locked is unlocked. The count of references to an exception, which a future carries
-/// from one thread to another, is inside libstdc++, which is not instrumented.
+/// The timed members of std::timed_mutex call pthread_mutex_clocklock, which clang 14's sanitizer
+/// does not intercept, so it considers the mutex unlocked. The reference count of an exception that
+/// a future passes between threads is inside libstdc++, which is not instrumented.
 const char* __tsan_default_suppressions() {  // NOLINT
   return "mutex:std::timed_mutex::unlock\nrace:std::__exception_ptr::exception_ptr::_M_release\n";
 }

@@ -349,8 +349,8 @@ TEST(MalformedUri, NeverShowsItsPassword) {
   }
 }
 
-/// Somebody forgot the '@' and the host. What then follows an '@' or "//" in the password cannot be told from a host, nor
-/// what follows a '?' from the name of a parameter.
+/// The URI lacks the '@' and the host. In the password, text after an '@' or "//" then looks like a
+/// host, and text after a '?' like the name of a parameter.
 TEST(MalformedUri, NeverShowsAPasswordWithoutAHost) {
   for (const auto& password : passwords()) {
     if (password.find_first_of("@?") != password.npos || password.find("//") != password.npos)

@@ -178,8 +178,8 @@ class LeaseModel {
   int latest_ = 0;                      // the number of the latest extension
   std::optional<bool> has_latest_run_;  // the reply to the latest extension, while it is in transit
   int confirmations_ = 0;
-  /// The shortest lease of an extension whose reply the holder has given up on, and the lease of the
-  /// extension that awaits its reply. Renewals count for neither.
+  /// The shortest lease of an extension whose reply the holder has given up on, and the lease of
+  /// the extension that awaits its reply. Renewals count for neither.
   milliseconds cap_ = milliseconds::max(), cap_if_unanswered_ = cap_;
   Time promised_until_;  // the least that a confirmation of the latest extension must give
 };

@@ -17,7 +17,7 @@ namespace {
 
 using namespace redis_lock::detail;
 
-/// Runs a function on a thread of the application's, which is to have other settings than the main thread.
+/// Runs a function on a new application thread, whose settings may differ from the main thread's.
 template <class Function>
 void elsewhere(const Function& function) {
   std::thread{function}.join();
