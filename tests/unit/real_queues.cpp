@@ -1,15 +1,18 @@
 // Runs five queues both in the simulation and on a real server, and prints the longest wait on a
-// borrowed connection in each. It takes about two minutes. Nothing that is timed is a test.
+// borrowed connection in each. It takes about two minutes.
+//   examples/run_with_redis.sh build/gcc/tests/unit/redis_lock_queues
 
 #include <cstdio>
 #include <future>
 #include <mutex>
 #include <thread>
 
+#include <hiredis/hiredis.h>
+
 #include <redis_lock/lock.hpp>
 
 #include "queue_simulation.hpp"
-#include "support/redis_server.hpp"
+#include "support/eventually.hpp"
 
 namespace {
 
@@ -21,14 +24,16 @@ using Seconds = std::chrono::duration<double>;
 constexpr auto run_time = 100s;
 
 /// Takes turns for run_time, and returns the longest call.
-Seconds take_turns(const RedisServer& server, const WorkerPlan& plan) {
+Seconds take_turns(const char* name, const WorkerPlan& plan) {
   using redis_lock::Lock;
   redis_lock::Options options;
   options.expire = plan.lease;
   options.auto_renewal = plan.kind == Kind::client;
-  const auto context = connect_hiredis(server.endpoint());
-  auto lock = plan.kind == Kind::client ? Lock{server.uri(), "job", options}
-                                        : Lock{context.get(), "job", options};
+  const auto server = redis_lock::Endpoint::from_env();
+  const std::unique_ptr<redisContext, decltype(&redisFree)> context{
+      redisConnectUnix(server.unix_socket.c_str()), redisFree};
+  auto lock =
+      plan.kind == Kind::client ? Lock{server, name, options} : Lock{context.get(), name, options};
   Seconds longest{};
   for (const Stopwatch run; run.elapsed() < run_time; std::this_thread::sleep_for(plan.rest)) {
     const Stopwatch wait;
@@ -39,12 +44,11 @@ Seconds take_turns(const RedisServer& server, const WorkerPlan& plan) {
   return longest;
 }
 
-Seconds longest_real_wait(const Plans& plans) {
-  const RedisServer server{Transport::unix_socket};
+Seconds longest_real_wait(const char* name, const Plans& plans) {
   std::vector<std::future<Seconds>> borrowed, clients;
   for (const auto& plan : plans) {
     (plan.kind == Kind::client ? clients : borrowed)
-        .push_back(std::async(std::launch::async, take_turns, std::cref(server), plan));
+        .push_back(std::async(std::launch::async, take_turns, name, plan));
     std::this_thread::sleep_for(150ms);
   }
   Seconds longest{};
@@ -72,7 +76,7 @@ int main() {
        with(Plans(5, {Kind::client, 3s, 10s}), {Kind::borrowed, 3s, 30s})}};
   std::vector<std::future<Seconds>> real;
   for (const auto& queue : queues)
-    real.push_back(std::async(std::launch::async, longest_real_wait, queue.second));
+    real.push_back(std::async(std::launch::async, longest_real_wait, queue.first, queue.second));
   for (std::size_t i = 0; i < queues.size(); ++i) {
     QueueSimulation simulation{queues[i].second};
     const Seconds simulated = simulation.run(run_time).longest_borrowed_wait;
