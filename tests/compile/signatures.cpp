@@ -174,6 +174,7 @@ void pin_settings() {
   pin<Endpoint(string_view)>(&Endpoint::parse);
   pin<Endpoint(const char*)>(&Endpoint::from_env);
   pin<Options()>(&Options::without_renewal);
+  pin<Options(milliseconds)>(&Options::fixed_lease);
   pin<string()>(&host_and_pid);
   // These operators are hidden friends, whose address cannot be taken.
   const Address address;
@@ -199,6 +200,7 @@ void pin_reply() {
 
 void pin_errors() {
   static_assert(std::is_constructible_v<Error, errc, const string&>);
+  pin<bool() const noexcept>(&Error::is_retryable);
   pin<const std::error_category&() noexcept>(&category);
   pin<error_code(errc) noexcept>(&make_error_code);
   pin<bool(const error_code&, errc) noexcept>(&redis_lock::operator==);

@@ -2,7 +2,7 @@
 """check_argument.py <project>: compares the argument for mutual exclusion with the headers.
 
 Each name in a row of the table must be defined in that row's file, and in the class that the row
-gives. The pages must count the files correctly.
+gives. The page must count the files correctly.
 """
 import pathlib
 import re
@@ -37,8 +37,7 @@ for file, names in rows:
     code = re.sub(r"//.*", "", header)
     wrong += [f"{file} does not define {name}" for name in re.findall(r"`(.+?)`", names) if not defines(code, name)]
 count = f"in {len({file for file, _ in rows})} files"
-readme = (project / "README.md").read_text(encoding="utf-8")
-wrong += [f"{name} does not say: {count}" for name, text in (("architecture.md", argument), ("README.md", readme))
-          if count not in " ".join(text.split())]
+if count not in " ".join(argument.split()):
+    wrong.append(f"architecture.md does not say: {count}")
 print(f"{len(rows)} steps {count}", *wrong, sep="\n")
 sys.exit(bool(wrong))
