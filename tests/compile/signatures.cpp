@@ -200,7 +200,7 @@ void pin_reply() {
 
 void pin_errors() {
   static_assert(std::is_constructible_v<Error, errc, const string&>);
-  pin<bool() const noexcept>(&Error::is_retryable);
+  pin<Error, bool() const noexcept>(&Error::is_retryable);
   pin<const std::error_category&() noexcept>(&category);
   pin<error_code(errc) noexcept>(&make_error_code);
   pin<bool(const error_code&, errc) noexcept>(&redis_lock::operator==);
