@@ -20,7 +20,8 @@
 #include "outside.hpp"
 #include "redis_url.hpp"
 
-#ifdef __clang__  // its analysis cannot follow a held lock from one function into another
+// Clang's thread-safety analysis cannot follow a held lock from one function into another.
+#ifdef __clang__
 #pragma clang diagnostic ignored "-Wthread-safety-analysis"
 #endif
 
@@ -84,6 +85,7 @@ int main(int argc, char** argv) try {
   deposit(client, pool, id, 10);
 
   const auto balance = pool.get_number(client.key("balance"));
+  // The tests of the recipes read their results from SQLite. Your program needs no such report.
   Database db{"CREATE TABLE IF NOT EXISTS report(account INTEGER PRIMARY KEY, balance INTEGER)"};
   db.run("REPLACE INTO report VALUES (1, ?)", balance);
   std::cout << "after deposit " << id << ", the balance is " << balance << '\n';

@@ -170,9 +170,9 @@ class Error : public std::system_error {
   /// failed call may have had its effect, so the work must be safe to repeat. No I/O.
   ///
   /// Returns true for lease_lost, connection_failed, timed_out, too_few_replicas and no_thread. For
-  /// server_error, returns true if the server's state can end, as with LOADING or READONLY, and
-  /// false for a mistake such as WRONGTYPE or NOPERM. OOM and MISCONF count as such states, except
-  /// for a QuorumLock. Returns false for all other codes.
+  /// server_error, returns true if the error is temporary, such as LOADING, READONLY or OOM, and
+  /// false for a mistake such as WRONGTYPE or NOPERM. A QuorumLock also gives false if most of its
+  /// nodes reply OOM or MISCONF. Returns false for all other codes.
   ///
   /// Limit the attempts, because a wrong address or certificate also gives connection_failed. If a
   /// borrowed connection has failed, reconnect it first.
