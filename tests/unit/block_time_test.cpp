@@ -87,7 +87,7 @@ class OvertakenWaiter : public OneWaiter {
   std::optional<Time> wait_for(milliseconds patience, milliseconds expire = 30s) {
     redis.exchanges.clear();
     auto waiter = acquisition(expire, FakeClock::time + patience);
-    waiter.block_longer_if_overtaken();
+    waiter.allow_long_blpops();
     return waiter.run(redis);
   }
 
@@ -139,6 +139,14 @@ TEST_F(OvertakenWaiter, BlocksOnceInAShortTimedWaitAndStillGetsItsLease) {
   redis.in(9s, [&] { redis.free(); });
   EXPECT_EQ(ms(wait_for(12s)), 39'000);
   EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("12.000"));
+}
+
+TEST_F(OvertakenWaiter, BlocksOnceInAShortWaitOnAClockThatCanBeSet) {
+  const std::function<Time()> deadline = [&] { return start + 5s; };
+  Acquisition waiter{redis.keys, "mine", 30s, "1000", {deadline, /*may_move=*/true}};
+  waiter.allow_long_blpops();
+  EXPECT_FALSE(waiter.run(redis));
+  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("5.000"));
 }
 
 TEST_F(OvertakenWaiter, StillNoticesACancellationWithinASecond) {

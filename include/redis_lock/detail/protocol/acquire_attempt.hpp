@@ -121,8 +121,9 @@ struct AcquireAttempt {
   std::size_t release_reply_index = 0, acquire_reply_index = 0;
   /// True if this writer has closed the writer gate, and waits for the readers to release.
   bool holds_writer_gate = false;
-  /// If true, an attempt with a BLPOP reads the holder's id before and after it. Only for a Lock.
-  bool compares_holders = false;
+  /// True if a waiter without a monitor may use long BLPOPs: see WaitRule. An attempt then reads
+  /// the holder's id before and after its BLPOP. Only for a Lock.
+  bool may_block_long = false;
 
   /// The outcome of the SET or script. The scripts of a SharedLock and a Semaphore return the first
   /// three as numbers.
@@ -164,7 +165,7 @@ struct AcquireAttempt {
       const auto& signal = holds_writer_gate ? keys.readers_gone_signal : keys.signal;
       if (clears_stale_signals)
         add_call(commands, probe_call(keys, ProbeMode::inspect, signal_expire));
-      if (compares_holders) commands.add({"GET", keys.lock});
+      if (may_block_long) commands.add({"GET", keys.lock});
       commands.add({"BLPOP", signal, format_blpop_timeout(block_time, blpop_needs_whole_seconds)});
     }
     acquire_reply_index = commands.size();
@@ -177,7 +178,7 @@ struct AcquireAttempt {
       commands.add({"SET", keys.lock, id, "NX", "PX", expire});
     }
     if (is_for_plain_lock()) commands.add({"PTTL", keys.lock});
-    if (compares_holders && is_blocking()) commands.add({"GET", keys.lock});
+    if (may_block_long && is_blocking()) commands.add({"GET", keys.lock});
     // Check that the server runs scripts: call the release script without an id, which can match no
     // holder. A server with EVAL disabled replies NOSCRIPT here. The script is then resent as text,
     // and that produces the real error.
@@ -245,7 +246,7 @@ struct AcquireAttempt {
 
   /// Returns whether the replies show that the lock has changed hands during the BLPOP.
   [[nodiscard]] bool shows_new_holder(const Replies& replies) const {
-    return compares_holders && is_blocking() &&
+    return may_block_long && is_blocking() &&
            replies[acquire_reply_index - 2].text != replies[acquire_reply_index + 2].text;
   }
 };
