@@ -1,5 +1,5 @@
-// The type of every public function that is not a template. Released programs depend on these types,
-// for example through pointers to members, so add to this file, but never change a line.
+// The type of every public function that is not a template. Released programs depend on these
+// types, for example through pointers to members, so add to this file, but never change a line.
 //
 // Constructors have no address, so only the arguments that they accept are checked.
 

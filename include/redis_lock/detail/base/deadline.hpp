@@ -92,7 +92,8 @@ template <class Rep, class Period>
 class Grace {
  public:
   /// Returns whether a wait that times out at `timeout` must end `now`. The first call after
-  /// `timeout` begins the extra time, which lasts for `limit` at most.
+  /// `timeout` begins the extra time, which lasts for `limit` at most. A `limit` of zero also
+  /// ignores extra time that has already begun.
   [[nodiscard]] bool has_expired(Time timeout, Time now, milliseconds limit) {
     if (limit == limit.zero()) return now >= timeout;
     if (end_ < timeout && timeout < now)

@@ -219,7 +219,7 @@ class CompletionHandler final : public WaitReceiver,
   /// that has ended, the handler is destroyed with it, like that of any completed Asio operation.
   struct Posted {
     ~Posted() {
-      from.reset();
+      from.reset();  // may be the last reference to the wait, which then counts as ended
       if (self->acquisition.expired()) (void)self->take_handler();
     }
     std::shared_ptr<CompletionHandler> self;
@@ -320,8 +320,8 @@ class CompletionHandler final : public WaitReceiver,
   const std::shared_ptr<WaitList> wait_list_;
   /// The handler, allocated by its own allocator. Null once it has been called or destroyed.
   std::shared_ptr<Handler> handler_;
-  /// This object from suspend() until the handler is taken, and otherwise null. Without this
-  /// reference, a wait that ends in between would destroy its handler on a thread of the library.
+  /// Keeps this object alive from suspend() until the handler is taken, and is otherwise null. A
+  /// wait that ends in between would otherwise destroy its handler on a thread of the library.
   std::shared_ptr<CompletionHandler> suspended_self_;
   std::exception_ptr start_error_;  // the exception that kept the wait from beginning, or null
 };

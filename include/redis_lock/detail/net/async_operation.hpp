@@ -237,7 +237,8 @@ class AsyncOperation : Pinned {
     state_ = State::exchanging;
     current_replies().clear();
     reply_wait_ = connection.begin_reply_wait(now, time, give_up_at_);
-    // The loss of a lease is reported only after its renewal has ended, and must not be delayed.
+    // An operation with a hard end gets no extra time. For a renewal, that time would delay the
+    // report of a lost lease.
     if (give_up_at_ != never) reply_wait_.grace_limit = milliseconds::zero();
     if (time >= timing::probe_interval) reply_wait_.nudge_timer.at = after(now, time + nudge_delay);
     first_reply_number_ = connection.begin_exchange(commands, now);

@@ -175,9 +175,9 @@ class PendingConnection : Pinned {
     }
   }
 
-  /// Returns the most extra time that a step gets after a pause. There is none after the caller's
-  /// deadline, which would otherwise hide that the server has timed out. A connection that an
-  /// earlier caller has left is late because nobody has advanced it, and is quicker to replace.
+  /// Returns the most extra time that a step gets after a pause. It is zero in two cases. After the
+  /// caller's deadline, the step must report its own timeout, which says more than "there is no
+  /// connection yet". And if an earlier caller has left this connection, no pause has made it late.
   [[nodiscard]] milliseconds grace_limit() const {
     if (is_from_earlier_caller_ || Time::clock::now() >= deadline_) return milliseconds::zero();
     return topology_.endpoint().command_timeout;
