@@ -170,7 +170,7 @@ complaints += [f"the reference cannot be linked to by: {name}" for name in sorte
 complaints += [f"public, but in no test: {name}" for name in sorted(ordinary) if last_word(name) not in used]
 complaints += [f"other members than programs rely on: {one}" for one in aggregates() if one not in " ".join(AGGREGATES.split())]
 complaints += [f"in a test, but not in the reference: {name}"
-               for name in sorted(set(re.findall(r"\bredis_lock::(?!detail\b)(\w+)", code)) - set(map(last_word, names)))]
+               for name in sorted(set(re.findall(r"\bredis_lock::(?!detail\b)(operator[=!]=|\w+)", code)) - set(map(last_word, names)))]
 declared, listed = set(declared_api()) - INHERITED, set(listed_api())
 complaints += [f"public, but not in its section of docs/api.md: {name}" for name in sorted(declared - listed)]
 complaints += [f"in docs/api.md, but not in the headers: {name}" for name in sorted(listed - declared)]
