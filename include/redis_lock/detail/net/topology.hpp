@@ -57,6 +57,14 @@ class DiscoveryTransport {
 /// suspect because a connection to it has failed. MOVED replies and the TopologyWatcher also update
 /// the map.
 ///
+/// If the sentinels disagree, the Topology usually believes the sentinel that knows of the latest
+/// failover, or the majority of several such sentinels. So pointing one sentinel at another server
+/// with SENTINEL MONITOR does not make the Client leave a master that works.
+///
+/// Each server of a cluster reports all others. So a Client keeps working even if all servers in
+/// its URI leave, or if another server takes over the address of a failed one. If an address in the
+/// reply to CLUSTER SLOTS has no host, the Client uses the host that sent the reply.
+///
 /// After a planned Sentinel failover, the old master keeps accepting writes for some seconds, and a
 /// lock that it grants then is unknown to the new master. So when the master changes, the Topology
 /// shuts down the sockets of all connections to the old one.
