@@ -65,6 +65,55 @@ TEST_F(BorrowedContext, WorksForItsOwnerAfterAWait) {
   EXPECT_TRUE(release.get());
 }
 
+TEST_F(BorrowedContext, MarksItsIdsWithoutChangingTheirForm) {
+  Lock lock{context.get(), name, with(&Options::id, "host", Options::without_renewal())};
+  const std::lock_guard guard{lock};
+  EXPECT_THAT(redis.string("GET", key).value(), ::testing::EndsWith("b0b0"));
+  EXPECT_EQ(lock.owner(), "host") << "only 32 hexadecimal digits are hidden";
+}
+
+/// The server ends each BLPOP immediately, and always shows a new holder. A long BLPOP is recognised
+/// by the claim that follows it.
+TEST(RepeatedBorrowedWait, BeginsWithALongBlpopOnlyAfterAFailedWaitOfItsThread) {
+  std::atomic<bool> is_free_after_wait{false};
+  std::atomic<bool> has_claimed{false};
+  const FakeServer server{[&, holder = 0, has_waited = false](std::string& received) mutable {
+    const auto bulk = [](const std::string& text) {
+      return "$" + std::to_string(text.size()) + "\r\n" + text + "\r\n";
+    };
+    std::string replies;
+    while (const auto command = take_command(received)) {
+      const auto& word = command->front();
+      if (word == "SET") has_claimed = command->back() == "4500";
+      if (word == "SET" || word == "BLPOP") {
+        replies += has_waited && is_free_after_wait ? "+OK\r\n" : "$-1\r\n";
+      } else if (word == "ECHO" || word == "GET") {
+        replies += bulk(word == "ECHO" ? command->back() : std::to_string(++holder));
+      } else {
+        replies += word == "PTTL" ? ":30000\r\n" : ":0\r\n";
+      }
+      has_waited = word == "BLPOP";
+    }
+    return std::optional{replies};
+  }};
+  const auto context = connect_hiredis(redis_lock::Endpoint::parse(server.uri()));
+  const auto begins_long = [&](const char* name) {
+    Lock{context.get(), name}.lock();
+    return has_claimed.load();
+  };
+  for (const auto* const name : {"a", "b"}) {
+    Lock lock{context.get(), name};
+    EXPECT_FALSE(lock.try_lock_for(1s));
+    EXPECT_FALSE(lock.try_lock());
+  }
+  is_free_after_wait = true;
+  EXPECT_FALSE(begins_long("other"));
+  EXPECT_FALSE(in_background([&] { return begins_long("a"); }).get());
+  EXPECT_TRUE(begins_long("a"));
+  EXPECT_TRUE(begins_long("b"));
+  EXPECT_FALSE(begins_long("a"));
+}
+
 TEST_F(BorrowedContext, KeepsItsPositionInAShortTimedWait) {
   held_by_somebody();
   Lock earlier{context.get(), name, leased_for(3s)};  // would otherwise queue again every second

@@ -91,6 +91,21 @@ class OvertakenWaiter : public OneWaiter {
     return waiter.run(redis);
   }
 
+  /// Waits for `patience`, while the lock passes to a new id with this `suffix` every second.
+  /// Returns the timeouts of the BLPOPs in seconds.
+  std::vector<double> blpops_in_queue_of(const std::string& suffix, milliseconds patience) {
+    for (auto at = 2s; at <= patience; ++at)
+      redis.in(at, [=, this] { redis.hold(std::to_string(at.count()) + suffix, 30s); });
+    EXPECT_FALSE(wait_for(patience));
+    std::vector<double> all;
+    for (const auto& text : redis.blpop_timeouts()) all.push_back(std::stod(text));
+    return all;
+  }
+  /// Matches the timeout of a long BLPOP that had this length before its random cut.
+  static auto cut_from(double seconds) {
+    return ::testing::AllOf(::testing::Gt(0.75 * seconds), ::testing::Lt(seconds + 0.02));
+  }
+
   std::string next_holder = "second";
   milliseconds next_lease = 1h;
 };
@@ -102,10 +117,25 @@ TEST_F(OvertakenWaiter, KeepsShortBlpopsIfTheHolderOnlyRenews) {
 }
 
 TEST_F(OvertakenWaiter, BlocksLongerEachTimeButKeepsItsDeadline) {
-  redis.in(20s, [&] { redis.hold("during the long BLPOP", 1h); });
-  redis.in(35s, [&] { redis.hold("during the short BLPOP", 1h); });
-  EXPECT_FALSE(wait_for(110s));
-  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "30.005", "3.000", "72.015", "1.980"));
+  EXPECT_THAT(blpops_in_queue_of("", 200s),
+              ElementsAre(3, 30.005, 3, cut_from(72), 12, ::testing::Gt(79)));
+  EXPECT_EQ(now(), 200'000);
+}
+
+TEST_F(OvertakenWaiter, BlocksForAMinuteAtMostBesideBorrowedHolders) {
+  for (const auto* const suffix : {"b0b0", "b0b0\x1fkept"}) {
+    auto blpops = blpops_in_queue_of(suffix, 5min);
+    blpops.resize(7);
+    EXPECT_THAT(blpops, ElementsAre(3, 30.005, 3, cut_from(60), 12, cut_from(60), 12));
+    EXPECT_NE(blpops[3], blpops[5]) << "waiters would stay in step";
+  }
+}
+
+TEST_F(OvertakenWaiter, DoesNotCountTheTimeThatItHasWaitedForOneHolder) {
+  next_holder = "first";
+  redis.in(30min + 1s, [&] { redis.hold("crashes", 5s); });
+  EXPECT_TRUE(wait_for(5h));
+  EXPECT_THAT(std::stod(redis.blpop_timeouts().back()), cut_from(6));
 }
 
 TEST_F(OvertakenWaiter, GetsTheLockOfACrashedHolderWhenItsLeaseEnds) {
@@ -132,7 +162,8 @@ TEST_F(OvertakenWaiter, KeepsAGrantAfterAFirstBlpopThatOutlastedItsLease) {
 TEST_F(OvertakenWaiter, BlocksBeyondAShortLease) {
   next_lease = 5s;
   EXPECT_TRUE(wait_for(1min));
-  EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", "6.005"));
+  ASSERT_THAT(redis.blpop_timeouts(), ElementsAre("3.000", ::testing::_));
+  EXPECT_THAT(std::stod(redis.blpop_timeouts().back()), cut_from(6));
 }
 
 TEST_F(OvertakenWaiter, BlocksOnceInAShortTimedWaitAndStillGetsItsLease) {

@@ -244,10 +244,12 @@ struct AcquireAttempt {
                                       : replies[acquire_reply_index].elements[1]);
   }
 
-  /// Returns whether the replies show that the lock has changed hands during the BLPOP.
-  [[nodiscard]] bool shows_new_holder(const Replies& replies) const {
-    return may_block_long && is_blocking() &&
-           replies[acquire_reply_index - 2].text != replies[acquire_reply_index + 2].text;
+  /// Returns the holder's id if the replies show that the lock has changed hands during the BLPOP.
+  /// Otherwise returns an empty string.
+  [[nodiscard]] std::string_view new_holder_in(const Replies& replies) const {
+    if (!may_block_long || !is_blocking()) return {};
+    const std::string_view holder = replies[acquire_reply_index + 2].text;
+    return holder == replies[acquire_reply_index - 2].text ? std::string_view{} : holder;
   }
 };
 

@@ -17,12 +17,24 @@ inline constexpr char id_separator = '\x1f';
 /// The suffix of a placeholder id. A placeholder reserves a released lock for Options::min_hold. A
 /// delayed command with the original id then finds another holder, and cannot extend the lease.
 inline constexpr std::string_view placeholder_suffix{"\x1fkept"};
+/// The last four of the 32 digits in the id of a lock on a borrowed connection. Only WaitRule reads
+/// this mark, so another id that ends in the same way by chance cannot affect mutual exclusion.
+inline constexpr std::string_view borrowed_mark{"b0b0"};
+
+[[nodiscard]] inline bool has_suffix(std::string_view id, std::string_view suffix) {
+  return id.size() >= suffix.size() && id.substr(id.size() - suffix.size()) == suffix;
+}
 
 /// Returns whether `id` ends with placeholder_suffix, which marks a lock that was released but
 /// stays reserved for Options::min_hold.
 [[nodiscard]] inline bool is_placeholder(std::string_view id) {
-  return id.size() >= placeholder_suffix.size() &&
-         id.substr(id.size() - placeholder_suffix.size()) == placeholder_suffix;
+  return has_suffix(id, placeholder_suffix);
+}
+
+/// Returns whether `id` has the borrowed_mark, or is the placeholder of an id that has it.
+[[nodiscard]] inline bool is_borrowed_id(std::string_view id) {
+  if (is_placeholder(id)) id.remove_suffix(placeholder_suffix.size());
+  return has_suffix(id, borrowed_mark);
 }
 
 /// Returns an id as it is shown to users: without placeholder_suffix, and without the id_separator
@@ -39,8 +51,10 @@ inline constexpr std::string_view placeholder_suffix{"\x1fkept"};
 /// machine. Safe to share between threads.
 class IdSource {
  public:
-  /// Creates a source whose ids consist of `prefix` and 32 random hexadecimal digits.
-  explicit IdSource(std::string prefix = {}) : prefix_(std::move(prefix)) {}
+  /// Creates a source whose ids consist of `prefix` and 32 random hexadecimal digits. If
+  /// `is_borrowed` is true, the borrowed_mark replaces the last digits.
+  explicit IdSource(std::string prefix = {}, bool is_borrowed = false)
+      : prefix_(std::move(prefix)), is_borrowed_(is_borrowed) {}
 
   /// Returns a new id. Throws std::system_error if the system cannot provide random bits.
   [[nodiscard]] std::string next() const {
@@ -53,11 +67,13 @@ class IdSource {
     for (auto half : {random[0] ^ static_cast<std::uint64_t>(time), random[1]}) {
       for (int i = 0; i < 16; ++i, half <<= 4) *digit++ = "0123456789abcdef"[half >> 60];
     }
+    if (is_borrowed_) borrowed_mark.copy(digit - borrowed_mark.size(), borrowed_mark.size());
     return id;
   }
 
  private:
   const std::string prefix_;
+  const bool is_borrowed_;
 };
 
 }  // namespace redis_lock::detail
