@@ -5,6 +5,7 @@
 
 #include <redis_lock/detail/quorum/node_request.hpp>
 
+#include "async.hpp"
 #include "roles.hpp"
 
 namespace redis_lock_test {
@@ -109,13 +110,54 @@ TEST(TimedQuorumWait, NudgesItsNodeAtTheDeadline) {
   }));
 }
 
-using TimedWait = OnRedis;
-TEST_F(TimedWait, GetsALockThatWasDeletedWithoutASignal) {
+/// The parameter is the way in which the caller gives its limit.
+class TimedWait : public OnRedis, public ::testing::WithParamInterface<std::string> {
+ protected:
+  static constexpr milliseconds limit{2000};  // ends before the first probe
+
+  template <class Wait>
+  void expect_success_after_del(const Wait& wait) {
+    held_by_somebody();
+    auto deleted = in_background([&] { return are_waiting(1) && redis.integer("DEL", key) == 1; });
+    EXPECT_TRUE(wait());
+    EXPECT_TRUE(deleted.get());
+  }
+  template <class L>
+  [[nodiscard]] static bool try_within_limit(L&& lock) {
+    if (GetParam() == "Duration") return lock.try_lock_for(limit);
+    if (GetParam() == "SteadyClock") return lock.try_lock_until(steady_clock::now() + limit);
+    if (GetParam() == "UniqueLock")
+      return std::unique_lock{lock, steady_clock::now() + limit}.owns_lock();
+    return lock.try_lock_until(std::chrono::system_clock::now() + limit);
+  }
+};
+INSTANTIATE_TEST_SUITE_P(, TimedWait,
+                         ::testing::Values("Duration", "SteadyClock", "SystemClock", "UniqueLock"),
+                         [](const auto& test) { return test.param; });
+
+TEST_P(TimedWait, GetsALockThatWasDeletedWithoutASignal) {
+  expect_success_after_del([&] { return try_within_limit(Lock{client, name}); });
+}
+
+TEST_P(TimedWait, GetsADeletedLockOverABorrowedConnection) {
+  const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
+  expect_success_after_del([&] { return try_within_limit(Lock{context.get(), name}); });
+}
+
+TEST_P(TimedWait, GetsTheDeletedLastLockOfAMultiLock) {
+  expect_success_after_del([&] {
+    return try_within_limit(redis_lock::MultiLock{client, {"a" + name, name}});
+  });
+}
+
+using AsynchronousTimedWait = TimedWait;
+TEST_F(AsynchronousTimedWait, GetsALockThatWasDeletedWithoutASignal) {
   Lock lock{client, name};
-  held_by_somebody();
-  auto deleted = in_background([&] { return are_waiting(1) && redis.integer("DEL", key) == 1; });
-  EXPECT_TRUE(lock.try_lock_for(2s));  // ends before the first probe
-  EXPECT_TRUE(deleted.get());
+  expect_success_after_del([&] {
+    Receiver<Lock> receiver;
+    async_lock_for(lock, limit, receiver.callback());
+    return receiver.get().guard.owns_lock();
+  });
 }
 
 TEST_P(Holder, ThatAcquiresAgainGetsADeadlockError) {

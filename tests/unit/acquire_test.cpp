@@ -134,26 +134,42 @@ TEST_F(LateGrant, IsReleasedIfItsConfirmationArrivesAfterTheLease) {
   EXPECT_GE(now(), 1600);
 }
 
-TEST_F(LateGrant, AfterTheDeadlineOfTheCallerIsReleased) {
+/// The parameter is the way in which the caller has given its limit.
+class LateGrantOfTimedWait : public OneWaiter, public ::testing::WithParamInterface<std::string> {
+ protected:
+  std::optional<Time> acquire_within(milliseconds limit) {
+    if (GetParam() == "Duration") return acquire(30s, start + limit);
+    const std::function<Time()> on_callers_clock = [&] {  // as to_library_time() converts it
+      return FakeClock::time < start + limit ? start + limit : Time::min();
+    };
+    const bool may_move = GetParam() == "SystemClock";
+    return Acquisition{redis.keys, "mine", 30s, "1000", {on_callers_clock, may_move}}.run(redis);
+  }
+};
+INSTANTIATE_TEST_SUITE_P(, LateGrantOfTimedWait,
+                         ::testing::Values("Duration", "SteadyClock", "SystemClock"),
+                         [](const auto& test) { return test.param; });
+
+TEST_P(LateGrantOfTimedWait, AfterTheDeadlineOfTheCallerIsReleased) {
   redis.hold("somebody", 50ms);
   redis.in(10ms, [&] { redis.delay_next_reply = 500ms; });
-  EXPECT_FALSE(acquire(30s, start + 200ms));
+  EXPECT_FALSE(acquire_within(200ms));
   EXPECT_EQ(redis.holder(), "");
   EXPECT_TRUE(redis.has_signal());
 }
 
-TEST_F(LateGrant, OfTheLastAttemptCountsHoweverDistantTheServerIs) {
+TEST_P(LateGrantOfTimedWait, OfTheLastAttemptCountsHoweverDistantTheServerIs) {
   redis.there = redis.back = 300ms;
   redis.blocks_longer = 100ms;
   redis.hold("somebody", 1min);
   redis.in(1s, [&] { (void)redis.run({"DEL", "lock:n"}); });
-  EXPECT_TRUE(acquire(30s, start + 2s));
-  EXPECT_EQ(now(), 2700);
+  EXPECT_TRUE(acquire_within(2s));
+  EXPECT_EQ(now(), GetParam() == "SystemClock" ? 2300 : 2700) << "that clock is read each second";
 }
 
-TEST_F(LateGrant, OfTheFirstAttemptCountsDespiteTheDeadline) {
+TEST_P(LateGrantOfTimedWait, OfTheFirstAttemptCountsDespiteTheDeadline) {
   redis.delay_next_reply = 500ms;
-  EXPECT_EQ(ms(acquire(30s, start + 200ms)), 30'000);
+  EXPECT_EQ(ms(acquire_within(200ms)), 30'000);
 }
 
 TEST_F(TooShortALease, IsAnErrorAndLeavesNothingHeld) {
