@@ -271,7 +271,46 @@ TEST_F(SeveralLocks, AreAcquiredAgainAfterOneLossButNotAfterTwo) {
   }
 }
 
+TEST_F(SeveralLocks, AreAllHeldAlthoughTheLastIsLostWhileAnotherIsExtended) {
+  // Without threads of their own, the locks report each event before their calls return.
+  auto stalling = leased_for(30s), losing = leased_for(5s);
+  int extensions = 0;
+  stalling.on_event = [&](const Event&) {
+    if (extensions == 0)
+      std::this_thread::sleep_for(600ms);  // more than a tenth of the first lease
+  };
+  FakeLock last{nullptr, b, stalling};
+  losing.on_event = [&](const Event& event) {
+    if (event.kind == Event::Kind::renewed && extensions++ == 0) last.lose();
+  };
+  FakeLock first{nullptr, a, losing};
+  const std::scoped_lock both{first, last};
+  EXPECT_GT(extensions, 0);
+  EXPECT_TRUE(first.owns_lock() && last.owns_lock());
+}
+
 using AMultiLock = SeveralLocks;
+
+TEST_F(AMultiLock, ExtendsFixedLeasesOnlyIfItHasWaited) {
+  const RedisServer server;
+  Proxy proxy{server.endpoint()};
+  proxy.delay_replies(30ms);
+  std::vector<std::string> names;
+  for (int i = 10; i < 50; ++i) names.push_back(std::to_string(i));
+  const Client distant{proxy.uri("command_timeout=5s")};
+  MultiLock locks{distant, names, leased_for(10s)};  // the round trips take more than a tenth
+  ASSERT_TRUE(locks.try_lock());
+  EXPECT_EQ(distant.stats().renewed, 0U);
+  locks.unlock();
+
+  Lock rival{server.endpoint(), names.back()};
+  rival.lock();
+  auto all = in_background([&] { locks.lock(); });
+  EXPECT_TRUE(eventually([&] { return proxy.seen("BLPOP") > 0; }));
+  rival.unlock();
+  all.get();
+  EXPECT_EQ(distant.stats().renewed, names.size() - 1);
+}
 
 TEST_F(AMultiLock, SortsItsNamesAndDropsDuplicates) {
   MultiLock locks{client, {c, a, b, a}};

@@ -26,6 +26,7 @@ struct LockRequest {
   const Deadline& deadline;        // ends the wait for holders; Time::min() means one attempt
   const Deadline& retry_deadline;  // ends the attempts to reach Redis
   Cancellation* cancellation;      // null if the call cannot be cancelled
+  bool* found_busy = nullptr;      // if not null, OrderedLock sets it to true if its lock was busy
 };
 
 /// How long the first round of lock_in_order() waits for a lock while it holds another. Backoff
