@@ -66,6 +66,22 @@ TEST_F(PausedProcess, DoesNotTrustAGrantThatHasExpired) {
   });
 }
 
+TEST_F(PausedProcess, ReplacesADeadConnectionBeforeItsLeaseEnds) {
+  Lock{server.endpoint(), "other"}.lock();  // loads the scripts, so that only extend() needs EVAL
+  proxy.hold("EVAL");
+  Child child{[&] {
+    Lock lock{proxy.uri("command_timeout=3s"), "job", leased_for(8500ms)};
+    lock.lock();
+    lock.extend();
+    return lock.owns_lock() ? 0 : 1;
+  }};
+  ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  child.pause();
+  std::this_thread::sleep_for(6s);  // a further timeout would outlast the lease
+  child.resume();
+  EXPECT_EQ(end_of(child), exit_with(0));
+}
+
 TEST_F(PausedProcess, CountsTheReplyOfAQuorumNode) {
   const RedisServer second;
   expect_success_across_pause("SET", [&] {
