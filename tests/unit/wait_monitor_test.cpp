@@ -54,10 +54,10 @@ class MonitoredWaits : public Steps {
 };
 
 TEST_F(MonitoredWaits, BlockUntilTheDeadline) {
-  EXPECT_EQ(wait(30s).pause_or_block_time, 24h);
+  EXPECT_EQ(wait(30s).pause_or_block_time, 24 * 24h);
   EXPECT_THAT(monitor.begun, ElementsAre(Pair("mine", 2s)));
   EXPECT_THAT(sent(),
-              ElementsAre(Command{"BLPOP", "lock-signal:n", "86400.000"}, set("4500"), pttl));
+              ElementsAre(Command{"BLPOP", "lock-signal:n", "2073600.000"}, set("4500"), pttl));
   EXPECT_EQ(wait(30s, start + 7s).pause_or_block_time, 7s);
   monitor.has_thread = false;
   EXPECT_EQ(wait(30s).pause_or_block_time, 2005ms)
@@ -99,7 +99,7 @@ TEST_F(MonitoredWaits, RetryHoweverOftenTheClaimExpires) {
     grant(now);
     answer({integer(1)}, now + 40s);
     EXPECT_THAT(sent(), ElementsAre(set("30000"), pttl));
-    EXPECT_EQ(answer({nil(), integer(2000)}, now + 40s).pause_or_block_time, 24h);
+    EXPECT_EQ(answer({nil(), integer(2000)}, now + 40s).pause_or_block_time, 24 * 24h);
   }
 }
 
@@ -127,7 +127,7 @@ TEST_F(MonitoredWaits, ExtendAShortLeaseThatTheWaitHasUsedUp) {
 
 TEST_F(MonitoredWaits, AskForAClaimOnceTheLockHasCooled) {
   wait(30s, never, hot);
-  EXPECT_EQ(answer({nil(), nil(), integer(2000)}, 1s).pause_or_block_time, 24h);
+  EXPECT_EQ(answer({nil(), nil(), integer(2000)}, 1s).pause_or_block_time, 24 * 24h);
   EXPECT_EQ(sent()[1], set("4500"));
   EXPECT_FALSE(acquisition().contention().is_hot());
 }
@@ -167,7 +167,7 @@ TEST_F(MonitoredWaits, YieldIfThePreviousCallerFoundTheLockHeld) {
 
   make(30s).set_monitor(monitor, {true, 0});
   begin();
-  EXPECT_EQ(answer({integer(2000)}).pause_or_block_time, 24h);
+  EXPECT_EQ(answer({integer(2000)}).pause_or_block_time, 24 * 24h);
   EXPECT_TRUE(acquisition().contention().was_held);
 }
 
