@@ -291,12 +291,12 @@ TEST_F(SeveralLocks, AreAllHeldAlthoughTheLastIsLostWhileAnotherIsExtended) {
 
 using AMultiLock = SeveralLocks;
 
-TEST_F(AMultiLock, ExtendsFixedLeasesOnlyIfItHasWaited) {
+TEST_F(AMultiLock, ExtendsFixedLeasesOnlyIfItWasDelayed) {
   const RedisServer server;
   Proxy proxy{server.endpoint()};
-  proxy.delay_replies(30ms);
+  proxy.delay_replies(150ms);
   std::vector<std::string> names;
-  for (int i = 10; i < 50; ++i) names.push_back(std::to_string(i));
+  for (int i = 10; i < 22; ++i) names.push_back(std::to_string(i));
   const Client distant{proxy.uri("command_timeout=5s")};
   MultiLock locks{distant, names, leased_for(10s)};  // the round trips take more than a tenth
   ASSERT_TRUE(locks.try_lock());
@@ -310,6 +310,15 @@ TEST_F(AMultiLock, ExtendsFixedLeasesOnlyIfItHasWaited) {
   rival.unlock();
   all.get();
   EXPECT_EQ(distant.stats().renewed, names.size() - 1);
+
+  Lock nearby{server.endpoint(), "0", leased_for(10s)};
+  Lock one{distant, "1"}, two{distant, "2"}, three{distant, "3"};
+  EXPECT_FALSE(nearby.locked());  // connects
+  proxy.delay_replies(400ms);
+  const auto began_at = steady_clock::now();
+  const std::scoped_lock guard{nearby, one, two, three};
+  EXPECT_GT(nearby.expires_at(), began_at + 11s) << "its own round trip is short";
+  proxy.delay_replies(0ms);
 }
 
 TEST_F(AMultiLock, SortsItsNamesAndDropsDuplicates) {
