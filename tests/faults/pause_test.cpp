@@ -92,6 +92,29 @@ TEST_F(PausedProcess, CountsTheReplyOfAQuorumNode) {
   EXPECT_EQ(proxy.seen("SET"), 1);
 }
 
+TEST_F(PausedProcess, ReplacesADeadConnectionToAQuorumNodeBeforeItsLeaseEnds) {
+  const RedisServer second;
+  Shared<std::atomic<bool>> has_lock;
+  Child child{[&] {
+    redis_lock::QuorumLock lock{{proxy.uri("command_timeout=3s"), second.uri("command_timeout=3s"),
+                                 "unix:///nonexistent/socket?command_timeout=3s"},
+                                "job",
+                                renewed_for(12s)};
+    lock.lock();
+    const auto first_end = lock.expires_at();
+    *has_lock = true;
+    std::this_thread::sleep_until(first_end + 100ms);
+    return lock.owns_lock() ? 0 : 1;
+  }};
+  ASSERT_TRUE(eventually([&] { return has_lock->load(); }));
+  proxy.hold("EVAL");  // the first renewal
+  ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  child.pause();
+  std::this_thread::sleep_for(6s);
+  child.resume();
+  EXPECT_EQ(end_of(child), exit_with(0));
+}
+
 TEST_F(PausedProcess, WaitsForTheThreadThatPreparesItsConnection) {
   Shared<std::atomic<bool>> is_loading;
   Child child{[&] {

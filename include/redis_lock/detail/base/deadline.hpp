@@ -94,8 +94,14 @@ class Grace {
   /// Returns whether a wait that times out at `timeout` must end `now`. The first call after
   /// `timeout` begins the extra time, which lasts for `limit` at most. A `limit` of zero also
   /// ignores extra time that has already begun.
-  [[nodiscard]] bool has_expired(Time timeout, Time now, milliseconds limit) {
+  ///
+  /// The connection may be dead. So half of the time until `retry_by`, such as the end of a holder's
+  /// lease, is saved for a new connection.
+  [[nodiscard]] bool has_expired(Time timeout, Time now, milliseconds limit,
+                                 Time retry_by = never) {
     if (limit == limit.zero()) return now >= timeout;
+    if (now < retry_by)
+      limit = std::min(limit, std::chrono::ceil<milliseconds>((retry_by - now) / 2));
     if (end_ < timeout && timeout < now)
       end_ = after(now, std::min(limit, std::chrono::ceil<milliseconds>(now - timeout)));
     return now >= extend(timeout);

@@ -502,7 +502,9 @@ class NodeChannel {
     connection_->on_timer(blpop_timers_, now);
     if (now < oldest_request_deadline(false)) return;
     const bool was_silent = std::exchange(is_reply_overdue_, true);
-    if (grace_.has_expired(oldest_request_deadline(true), now, min_request_timeout_)) {
+    const auto& lease = requests_.front().lease;
+    const auto lease_end = lease ? lease->owned_until() : never;
+    if (grace_.has_expired(oldest_request_deadline(true), now, min_request_timeout_, lease_end)) {
       has_timed_out_ = true;
       return fail_pending_requests(reply_timeout_failure());
     }
