@@ -97,6 +97,17 @@ TEST_F(PoolRules, TheReservedConnectionIsOnlyForJobsAndHolders) {
   EXPECT_TRUE(first && second) << "nothing is reserved without a wait or a held lock";
 }
 
+TEST_F(PoolRules, AFailureIsJudgedByItsCauseAndNotByItsMessage) {
+  reserve_and_wait();
+  auto reserved = pool.take(0, Choice::reserved);
+  EXPECT_TRUE(pool.reserved_may_lead_to_old_master(*reserved, refusal("BUSY").with_message("?")));
+  fail(std::move(reserved), refusal("BUSY").with_message("READONLY ERR max number of clients"));
+  EXPECT_TRUE(has_idle(Choice::reserved));
+  fail(open_working(), refusal("READONLY").with_message("?"));
+  EXPECT_FALSE(has_idle(Choice::reserved));
+  EXPECT_TRUE(is_connection_limit(refusal("ERR max number of clients reached").with_message("?")));
+}
+
 TEST_F(PoolRules, AWaitAsksForAConnectionIfNoneCanBeReserved) {
   waiting = open_working();
   (void)waiting->begin_reply_wait(Time::clock::now(), 1h, never);

@@ -17,12 +17,17 @@ namespace redis_lock::detail {
 /// that context when the failure reaches the application.
 class Failure : public std::runtime_error {
  public:
+  /// The cause of a failure. It is determined where the Failure is made, so that no decision
+  /// depends on the message. The kinds from `transient` on are all transient.
   enum class Kind {
     final,
-    transient,        // may succeed on a new connection
-    hang_up,          // the server has closed a connection during its TLS handshake; transient
-    redirect,         // a healthy cluster node replies that the keys have moved, or are moving
-    write_suspension  // the server refuses writes until it has disk space or memory again
+    temporary,         // not retried, although its cause may end: see may_succeed_later()
+    transient,         // may succeed on a new connection, and has none of the causes below
+    hang_up,           // the server has closed a connection during its TLS handshake
+    connection_limit,  // the process has no descriptor left, or the server is at its maxclients
+    replica,           // the server replies that it is a replica, or has just become one
+    unavailable,       // the server refuses all keys for now, for example with BUSY or NOREPLICAS
+    redirect           // a healthy cluster node replies that the keys have moved, or are moving
   };
 
   Failure(errc code, const std::string& text, Kind kind = Kind::final)
@@ -37,9 +42,7 @@ class Failure : public std::runtime_error {
   [[nodiscard]] Failure deep_copy() const { return with_message(what()); }
   /// Returns whether the operation may succeed if it is retried on a new connection, or after a
   /// redirect.
-  [[nodiscard]] bool is_transient() const noexcept {
-    return kind_ == Kind::transient || kind_ == Kind::hang_up || is_redirect();
-  }
+  [[nodiscard]] bool is_transient() const noexcept { return kind_ >= Kind::transient; }
   [[nodiscard]] bool is_redirect() const noexcept { return kind_ == Kind::redirect; }
   /// Returns whether the cause may end, even if that takes longer than retry_for. After such a
   /// failure, the writes that finish a holder's work are retried: the release, without which the

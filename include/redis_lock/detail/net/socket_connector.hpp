@@ -331,8 +331,12 @@ class SocketConnector : Pinned {
     if (now < deadline_ && (next_address_ || !connecting_sockets_.empty()))
       return system::no_socket;
     if (!connecting_sockets_.empty()) record_error(system::timed_out);
-    if (error_to_report_ == EMFILE)
-      throw Failure{errc::connection_failed, descriptor_limit_message, Failure::Kind::transient};
+    if (error_to_report_ == EMFILE) {
+      throw Failure{
+          errc::connection_failed,
+          "Too many open files: the process has reached its limit of descriptors (ulimit -n)",
+          Failure::Kind::connection_limit};
+    }
     throw failure_of_socket(error_to_report_);
   }
   /// Returns the sockets that are connecting, to wait for before the next advance().

@@ -354,7 +354,10 @@ class Topology : Pinned {
   /// Marks the ASK target `server` as suspect, and returns `failure` with the server's name added.
   [[nodiscard]] Failure ask_target_failed(const Address& server, const Failure& failure) {
     mark_suspect(server);
-    return with_server_name("server", server, failure);
+    auto error = with_server_name("server", server, failure);
+    if (error.kind() != Failure::Kind::replica) return error;
+    // The pool would otherwise take the server that has sent the redirect for a replica.
+    return {error.code(), error.what(), Failure::Kind::transient};
   }
 
  private:
@@ -481,8 +484,9 @@ class Topology : Pinned {
     const bool is_final =
         !failure.is_transient() && (!discovery_failure_ || !discovery_failure_->is_transient());
     const auto error = (is_more_specific ? failure : *discovery_failure_).deep_copy();
-    discovery_failure_.emplace(error.code(), error.what(),
-                               is_final ? Failure::Kind::final : Failure::Kind::transient);
+    const bool is_at_limit = error.kind() == Failure::Kind::connection_limit;
+    const auto kind = is_at_limit ? error.kind() : Failure::Kind::transient;
+    discovery_failure_.emplace(error.code(), error.what(), is_final ? Failure::Kind::final : kind);
   }
 
   /// Returns the masters that the discovery server `source` reports. Blocks. Throws a Failure that

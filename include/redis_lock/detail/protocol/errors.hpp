@@ -183,10 +183,21 @@ inline constexpr std::array known_errors{
   return reply.is_error("TRYAGAIN") || is_about_a_moved_key(reply);
 }
 
+/// Returns the cause of an error reply that is retried.
+[[nodiscard]] inline Failure::Kind transient_kind_of(const Reply& error) {
+  if (shows_key_moved(error)) return Failure::Kind::redirect;
+  if (contains_text(error, "ERR max number of clients")) return Failure::Kind::connection_limit;
+  const auto text = without_script_wrapper(error.text);
+  if (begins_with(text, "READONLY") || begins_with(text, "UNBLOCKED") ||
+      begins_with(text, "MASTERDOWN"))
+    return Failure::Kind::replica;
+  return classify_error(text) == ErrorClass::transient ? Failure::Kind::unavailable
+                                                       : Failure::Kind::transient;
+}
+
 /// Converts an error reply to a Failure that is retried, whatever classify_error() says.
 [[nodiscard]] inline Failure retryable_failure_of(const Reply& error) {
-  return {errc::server_error, error.text,
-          shows_key_moved(error) ? Failure::Kind::redirect : Failure::Kind::transient};
+  return {errc::server_error, error.text, transient_kind_of(error)};
 }
 
 /// Converts an error reply to a Failure with the same text. An error about credentials gives a
@@ -197,7 +208,7 @@ inline constexpr std::array known_errors{
   const auto error_class = classify_error(error.text);
   if (error_class == ErrorClass::credentials) return {errc::authentication_failed, error.text};
   if (is_write_suspension(error.text))
-    return {errc::server_error, error.text, Failure::Kind::write_suspension};
+    return {errc::server_error, error.text, Failure::Kind::temporary};
   if (error_class == ErrorClass::final) return {errc::server_error, error.text + advice_on(error)};
   return retryable_failure_of(error);
 }
@@ -207,32 +218,20 @@ inline constexpr std::array known_errors{
   return reply.is_error() && classify_error(reply.text) == ErrorClass::transient;
 }
 
-/// The text of the failure to open a socket when the process has no descriptor left.
-inline constexpr const char* descriptor_limit_message{
-    "Too many open files: the process has reached its limit of descriptors (ulimit -n)"};
-
 /// Returns whether a connection failed only because of a limit on the number of connections: the
 /// process has run out of descriptors, or the server has reached its maxclients. Over TLS, a
 /// server at its maxclients sends no error, and just closes the connection.
 [[nodiscard]] inline bool is_connection_limit(const Failure& failure) {
-  const std::string_view text{failure.what()};
-  return failure.kind() == Failure::Kind::hang_up ||
-         text.find(descriptor_limit_message) != text.npos ||
-         text.find("ERR max number of clients") != text.npos;
-}
-
-/// Returns whether the server has replied that it is a replica, or has just become one.
-[[nodiscard]] inline bool is_from_replica(const Failure& failure) {
-  const auto text = without_script_wrapper(failure.what());
-  return begins_with(text, "READONLY") || begins_with(text, "UNBLOCKED") ||
-         begins_with(text, "MASTERDOWN");
+  return failure.kind() == Failure::Kind::connection_limit ||
+         failure.kind() == Failure::Kind::hang_up;
 }
 
 /// Returns whether `failure` is a transient error reply about the state of the whole server, such
 /// as NOREPLICAS or BUSY, and not about the keys of one command.
 [[nodiscard]] inline bool refuses_all_keys(const Failure& failure) {
   return failure.code() == errc::server_error &&
-         classify_error(failure.what()) == ErrorClass::transient && !failure.is_redirect();
+         (failure.kind() == Failure::Kind::unavailable ||
+          failure.kind() == Failure::Kind::replica || is_connection_limit(failure));
 }
 
 /// Returns whether a script was refused because a slot migration has split its keys between two
