@@ -177,10 +177,22 @@ class Error : public std::system_error {
   /// Limit the attempts, because a wrong address or certificate also gives connection_failed. If a
   /// borrowed connection has failed, reconnect it first.
   [[nodiscard]] bool is_retryable() const noexcept {
-    if (code() == errc::server_error) return may_succeed_later_;
-    return code() == errc::lease_lost || code() == errc::connection_failed ||
-           code() == errc::timed_out || code() == errc::too_few_replicas ||
-           code() == errc::no_thread;
+    switch (static_cast<errc>(code().value())) {
+      case errc::server_error: return may_succeed_later_;
+      case errc::lease_lost:
+      case errc::connection_failed:
+      case errc::timed_out:
+      case errc::too_few_replicas:
+      case errc::no_thread: return true;
+      case errc::not_owned:
+      case errc::authentication_failed:
+      case errc::protocol_error:
+      case errc::not_expirable:
+      case errc::not_configured:
+      case errc::term_failed:
+      case errc::refresh_failed: break;
+    }
+    return false;
   }
 
  private:

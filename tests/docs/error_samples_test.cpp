@@ -30,7 +30,8 @@ std::string middle_of(const std::string& message) {
   static const std::regex begin{
       R"(^redis_lock: (\w+ of "nightly-report": )?((server|sentinel) [\w.]+:\d+: )?)"};
   auto text = std::regex_replace(message, begin, "");
-  for (int code = 1; code <= static_cast<int>(errc::refresh_failed); ++code) {
+  const auto unknown = redis_lock::category().message(0);
+  for (int code = 1; redis_lock::category().message(code) != unknown; ++code) {
     const auto words = ": " + redis_lock::category().message(code);
     if (text.size() > words.size() && text.rfind(words) == text.size() - words.size())
       return text.substr(0, text.size() - words.size());

@@ -1,3 +1,4 @@
+#include <iterator>
 #include <optional>
 #include <set>
 #include <string_view>
@@ -50,11 +51,13 @@ TEST(Errc, HasItsNumberMessageAndCondition) {
       EXPECT_EQ(converted.default_error_condition(), std::error_condition(number, category()));
     }
   }
+  EXPECT_EQ(category().message(static_cast<int>(std::size(table)) + 1), category().message(0))
+      << "the table lacks a code";
 }
 
 TEST(Category, HasANameAndAMessageForUnknownCodes) {
   EXPECT_STREQ(category().name(), "redis_lock");
-  for (const int number : {0, 14, -1})
+  for (const int number : {0, -1})
     EXPECT_EQ(category().message(number), "unknown redis_lock error");
 }
 

@@ -244,9 +244,9 @@ inline constexpr KeptReply idempotent_script{};
 /// lock, calls `on_lost` with that lock's index and a LossReason, and returns nothing. The index
 /// comes from the server, and may be out of range.
 ///
-/// If the connection fails after the script may have run, throws a final Failure, so that the
-/// script is not sent again. If `is_kept` is true, resending is safe, and the original Failure is
-/// thrown instead.
+/// If the connection fails after the script may have run, throws a Failure that is not transient,
+/// so that the script is not sent again. If `is_kept` is true, resending is safe, and the original
+/// Failure is thrown instead.
 template <class Link, class OnLost>
 [[nodiscard]] std::optional<Reply> send_guarded(Link& link, const Commands& guarded,
                                                 const OnLost& on_lost, bool is_kept = false) {
@@ -256,7 +256,9 @@ template <class Link, class OnLost>
     reply = send_command(link, guarded);
   } catch (const Failure& failure) {
     if (is_kept) throw;
-    throw Failure{failure.code(), std::string(failure.what()) + "; the script may have run"};
+    // On a borrowed context, an error such as BUSY arrives here, and the application may retry.
+    throw Failure{failure.code(), std::string(failure.what()) + "; the script may have run",
+                  failure.may_succeed_later() ? Failure::Kind::temporary : Failure::Kind::final};
   }
   if (reply.is_error("LEASELOST")) {
     const bool gone = contains_text(reply, "is gone");
