@@ -13,6 +13,9 @@ namespace redis_lock {
 /// the call or thread that notices it:
 ///
 ///     acquired = released + lost + abandoned + held now
+///
+/// `total_wait` and `total_hold` each start again from zero when they would exceed 292 years. With
+/// 1,000 locks held at all times, that takes 106 days. Treat a decrease as a reset of the counter.
 struct Stats {
   /// Calls that acquired a lock, including by a hand-off from another thread of this process
   /// (Options::local_handoffs).

@@ -10,6 +10,7 @@ set(sources
   callbacks_test.cpp
   cancellation_test.cpp
   connection_pool_test.cpp
+  counters_test.cpp
   validate_test.cpp
   deadline_test.cpp
   doubt_test.cpp

@@ -75,8 +75,12 @@ class Counters : Pinned {
     ++(stats_.*what);
   }
   /// Adds `time` to the total `sum`, and raises the maximum `most` to `time` if that is longer.
+  /// A total that would overflow starts again from zero.
   static void add(nanoseconds time, nanoseconds& sum, nanoseconds& most) noexcept {
-    sum += std::max(time, nanoseconds::zero());  // a coarse clock can yield a negative duration
+    time = std::max(time, nanoseconds::zero());  // a coarse clock can yield a negative duration
+    const auto total =
+        static_cast<std::uint64_t>(sum.count()) + static_cast<std::uint64_t>(time.count());
+    sum = nanoseconds{total % (std::uint64_t{1} << 63)};
     most = std::max(most, time);
   }
 
