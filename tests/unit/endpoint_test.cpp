@@ -574,6 +574,10 @@ TEST(SocketError, IsNotTransientIfPermissionIsDenied) {
   EXPECT_TRUE(redis_lock::detail::failure_of_socket(ENOENT).is_transient());
 }
 
+TEST(SocketError, IsTransientIfAServiceHasNoBackend) {
+  EXPECT_TRUE(redis_lock::detail::failure_of_socket(EPERM).is_transient());
+}
+
 TEST(Secrets, AreRemovedAsWholeWords) {
   Endpoint endpoint;
   endpoint.username = "h";

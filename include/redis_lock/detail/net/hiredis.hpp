@@ -125,12 +125,12 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
   return {errc::connection_failed, "TLS: refused by the server: " + error.text};
 }
 
-/// Returns the Failure for the errno of a socket call. It is final if permission is denied, which a
-/// retry would not change. Otherwise it is transient.
+/// Returns the Failure for the errno of a socket call. It is final for EACCES, which a retry would
+/// not change. Otherwise it is transient. That includes EPERM, with which some Kubernetes networks
+/// refuse to connect to a Service while it has no backend.
 [[nodiscard]] inline Failure failure_of_socket(int error) {
-  const bool is_forbidden = error == EACCES || error == EPERM;
   return {errc::connection_failed, system::message_of(error),
-          is_forbidden ? Failure::Kind::final : Failure::Kind::transient};
+          error == EACCES ? Failure::Kind::final : Failure::Kind::transient};
 }
 
 /// Blocks until one of the sockets is ready, and returns true. Returns false if `time` elapses or a
