@@ -144,6 +144,9 @@ struct Endpoint {
   /// need a new connection wait for it until their deadline, but not longer than `retry_for` or
   /// connect_timeout. If it throws, or if the server rejects the credentials, it is called again
   /// for up to `retry_for`. After that, the operation throws errc::authentication_failed.
+  ///
+  /// If a call outlasts that wait or 5 s, a further call starts beside it, and the first result is
+  /// used. The delay doubles with each call that hangs, so give the function a timeout of its own.
   std::function<Credentials()> credentials{};
 
   /// Namespace that keeps the locks of this Client apart from those of other environments or

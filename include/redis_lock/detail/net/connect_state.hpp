@@ -6,6 +6,7 @@
 #include <atomic>
 #include <memory>
 #include <mutex>
+#include <utility>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
@@ -32,37 +33,87 @@ namespace redis_lock::detail {
 }
 
 /// Loads certificates and credentials on a background thread, once for all connections that are
-/// being opened at the same time. Safe to share between threads.
-class AuthLoader : Pinned {
+/// being opened at the same time.
+///
+/// A call of Endpoint::credentials may never return, so an overdue task gets further calls. The
+/// first call may only be slow, so any call that succeeds ends the task. The wait doubles with each
+/// call that is still running, so that the threads stay few if all of them hang.
+///
+/// Safe to share between threads. It must be owned by a std::shared_ptr, which its threads keep.
+class AuthLoader : public std::enable_shared_from_this<AuthLoader>, private Pinned {
  public:
   /// Returns the task that loads what `endpoint` needs, or null if it needs nothing. Starts a task
   /// unless one is running. Blocks only if no thread can be started.
   [[nodiscard]] std::shared_ptr<AuthLoadTask> begin(const Endpoint& endpoint) {
     if (!AuthMaterial::is_needed(endpoint)) return nullptr;
     std::unique_lock guard{mutex_};
-    if (latest_ && !latest_->has_ended()) return latest_;
-    auto fresh = latest_ = new_shared<AuthLoadTask>();
-    const auto work = [endpoint, fresh = fresh.get()] {
-      fresh->material = AuthMaterial::of(endpoint);
-    };
-    try {
-      BackgroundTask::start(fresh, work, endpoint.tls.has_value());
-    } catch (const Failure&) {  // no thread could be started
-      guard.unlock();
-      fresh->run(work);
-    }
-    return fresh;
+    if (!running_) start_call(endpoint);
+    if (running_) return running_;
+    guard.unlock();
+    auto task = new_shared<AuthLoadTask>();
+    task->run([&] { task->material = AuthMaterial::of(endpoint); });
+    return task;
+  }
+
+  /// Starts a further call if the running task is overdue. Returns the time at which to check that
+  /// again. Does not block.
+  Time call_again_if_overdue(const Endpoint& endpoint) {
+    const std::lock_guard guard{mutex_};
+    if (!running_ || !endpoint.credentials) return never;
+    if (Time::clock::now() >= after(called_at_, patience_)) start_call(endpoint);
+    return after(called_at_, patience_);
   }
 
  private:
-  std::mutex mutex_;                      // guards latest_
-  std::shared_ptr<AuthLoadTask> latest_;  // null until first needed
+  /// Starts a thread that loads for the running task, or for a new one. If no thread can be
+  /// started, no task begins. Needs mutex_.
+  void start_call(const Endpoint& endpoint) try {
+    called_at_ = Time::clock::now();
+    const bool is_first = !running_;
+    const auto task = is_first ? new_shared<AuthLoadTask>() : running_;
+    const auto call = new_shared<AuthLoadTask>();
+    call->call_when_ended([self = shared_from_this(), call = call.get(), task, is_first] {
+      self->on_call_ended(*call, *task, is_first);
+    });
+    const auto work = [endpoint, call = call.get()] {
+      call->material = AuthMaterial::of(endpoint);
+    };
+    BackgroundTask::start(call, work, endpoint.tls.has_value());
+    running_ = task;
+    // A retry_for above the default must not postpone the second call until the leases have ended.
+    patience_ =
+        is_first ? std::min(auth_load_timeout(endpoint), Endpoint{}.retry_for) : 2 * patience_;
+  } catch (const Failure&) {  // no thread could be started
+  }
+
+  /// Ends the running task with the outcome of `call`, which was started for `its_task`. Only the
+  /// first call of a task can make it fail, because that call may still succeed after the others.
+  void on_call_ended(AuthLoadTask& call, const AuthLoadTask& its_task, bool is_first) {
+    std::unique_lock guard{mutex_};
+    if (!running_ || (!call.has_succeeded() && running_.get() != &its_task)) return;
+    if (!call.has_succeeded() && !is_first) {
+      patience_ /= 2;
+      return;
+    }
+    const auto task = std::exchange(running_, nullptr);
+    guard.unlock();
+    task->run([&] {
+      call.expect_success();
+      task->material = std::move(call.material);
+    });
+  }
+
+  std::mutex mutex_;                       // guards all below
+  std::shared_ptr<AuthLoadTask> running_;  // null if no task is running
+  Time called_at_{};                       // when the latest call began
+  milliseconds patience_{};                // how long after called_at_ the running task is overdue
 };
 
 /// The state that the PendingConnections of one Connector share. Safe to share between threads.
 struct ConnectState {
   Resolver resolver;
-  AuthLoader server_auth, sentinel_auth;
+  const std::shared_ptr<AuthLoader> server_auth = new_shared<AuthLoader>();
+  const std::shared_ptr<AuthLoader> sentinel_auth = new_shared<AuthLoader>();
   /// True once a connection has been opened for anything other than discovery.
   std::atomic<bool> has_connected{false};
   /// True from the time at which the endpoint's only server times out, until a new connection gets

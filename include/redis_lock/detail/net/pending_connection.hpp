@@ -169,7 +169,8 @@ class PendingConnection : Pinned {
       case State::resolving: return {host_lookup_.due, host_lookup_.running_lookup.get()};
       case State::connecting:
         return {socket_connector_->due(), nullptr, socket_connector_->polled()};
-      case State::loading_auth: return {grace_.extend(step_deadline_), auth_load_.get()};
+      case State::loading_auth:
+        return {std::min(grace_.extend(step_deadline_), auth_overdue_at_), auth_load_.get()};
       case State::tls_handshake: return {handshake_->due(), nullptr, {handshake_->polled()}};
       default: return {grace_.extend(step_deadline_), nullptr, {connection_->polled()}};
     }
@@ -215,7 +216,7 @@ class PendingConnection : Pinned {
   [[nodiscard]] bool find_server() {
     if (!discovery_query_) {
       auth_load_ =
-          shared_state_.server_auth.begin(topology_.endpoint());  // in parallel with discovery
+          shared_state_.server_auth->begin(topology_.endpoint());  // in parallel with discovery
       discovery_query_ = topology_.discover_if_needed(slot_);
     }
     if (discovery_query_ && !discovery_query_->has_ended()) {
@@ -261,7 +262,7 @@ class PendingConnection : Pinned {
     if (!is_discovery) identity_check_ = topology_.identity_check_for(server_);
     if (!auth_load_)
       auth_load_ =
-          (is_sentinel ? shared_state_.sentinel_auth : shared_state_.server_auth).begin(endpoint_);
+          (is_sentinel ? shared_state_.sentinel_auth : shared_state_.server_auth)->begin(endpoint_);
     if (endpoint_.tls) require_tls();
     step_deadline_ = after(Time::clock::now(), endpoint_.connect_timeout);
     if (endpoint_.unix_socket.empty()) {
@@ -297,6 +298,10 @@ class PendingConnection : Pinned {
   void continue_loading_auth() {
     if (!auth_load_) return begin_setup();
     if (!auth_load_->has_ended()) {
+      // After a pause of the process, the step is late although no call hangs.
+      const bool is_late = Time::clock::now() >= step_deadline_;
+      auth_overdue_at_ =
+          is_late ? never : shared_state_.server_auth->call_again_if_overdue(endpoint_);
       if (!has_step_timed_out()) return;
       throw Failure{errc::timed_out, "certificates and credentials were not there in time",
                     Failure::Kind::transient};
@@ -404,6 +409,8 @@ class PendingConnection : Pinned {
   IdentityCheck identity_check_;
   /// The task that loads certificates and credentials, or null if none are needed.
   std::shared_ptr<AuthLoadTask> auth_load_;
+  /// When `auth_load_` needs a further call of Endpoint::credentials, or `never`.
+  Time auth_overdue_at_ = never;
   Resolver::Search host_lookup_;
   std::optional<SocketConnector> socket_connector_;
   Context context_;
