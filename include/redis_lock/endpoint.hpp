@@ -138,7 +138,8 @@ struct Endpoint {
 
   /// Returns the user name and password for a new connection. Use it for credentials that expire,
   /// such as cloud tokens or a rotated password. If it is set, `username` and `password` are
-  /// ignored. Open connections are not affected. Default none.
+  /// ignored. It is also called if the server forbids a command that locks need. If it then returns
+  /// another user, the refused connections are replaced. Default none.
   ///
   /// It is called by threads of the library, possibly concurrently, and may block. Operations that
   /// need a new connection wait for it until their deadline, but not longer than `retry_for` or

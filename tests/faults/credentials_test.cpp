@@ -1,5 +1,6 @@
 // A Client recovers from credentials that do not arrive, or that stop working.
 
+#include <algorithm>
 #include <atomic>
 #include <memory>
 
@@ -9,6 +10,9 @@
 
 namespace redis_lock_test {
 namespace {
+
+using ::testing::Bool;
+using ::testing::Combine;
 
 /// A credentials function whose calls hang until the test lets them return or throw.
 class HungCredentials : public OnOwnServer {
@@ -65,6 +69,135 @@ TEST_F(HungCredentials, AreCalledLessAndLessOften) {
   (void)loader->begin(endpoint);
   ASSERT_TRUE(is_called(9));
   EXPECT_GE(loader->call_again_if_overdue(endpoint) - start, 511ms);
+}
+
+/// Clients that log in as "old". If the second parameter is true, they get that user from a
+/// function, and the user is retired. Otherwise their password is fixed, and a proxy logs them out.
+class EndedLogin : public OnRoleServers,
+                   public ::testing::WithParamInterface<std::tuple<Role, bool>> {
+ protected:
+  EndedLogin() : OnRoleServers(std::get<Role>(GetParam())) {
+    for (const auto* each : {"old", "new"})
+      servers.command("ACL", "SETUSER", each, "on", ">secret", "~*", "+@all");
+    for (std::size_t i = 0; i < servers.size(); ++i) {
+      auto endpoint = proxies.at(i).endpoint();
+      endpoint.command_timeout = endpoint.connect_timeout = patience;
+      endpoint.username = "old";
+      endpoint.password = "secret";
+      if (rotates)
+        endpoint.credentials = [now = username] {
+          return redis_lock::Credentials{now->load(), "secret"};
+        };
+      clients.emplace_back(endpoint);
+    }
+  }
+
+  void end_login(std::size_t node) {
+    if (!rotates) return proxies.at(node).log_out_connections("WRONGPASS the token has expired");
+    *username = "new";
+    servers.redis(node).say("ACL SETUSER old off -@all");
+  }
+  void end_logins() {
+    for (std::size_t i = 0; i < servers.size(); ++i) end_login(i);
+  }
+
+  const bool rotates = std::get<bool>(GetParam());
+  const std::shared_ptr<std::atomic<const char*>> username =
+      std::make_shared<std::atomic<const char*>>("old");
+  Proxies proxies{servers};
+  std::vector<Client> clients;
+};
+
+TEST_P(EndedLogin, IsReplacedForAcquisitions) {
+  LockActor user{role, clients, name, leased_for(60s)};
+  user.acquire();
+  expect_releases(user);
+  end_logins();
+  EXPECT_TRUE(eventually([&] { return !error_of([&] { user.acquire(); }); }));
+}
+
+TEST_P(EndedLogin, IsReplacedForRenewals) {
+  LockActor user{role, clients, name, renewed_for(3s)};
+  user.acquire();
+  end_logins();
+  const auto before = clients.front().stats().renewed;
+  EXPECT_TRUE(eventually([&] { return clients.front().stats().renewed > before; }));
+  EXPECT_TRUE(user.owns());
+}
+
+TEST_P(EndedLogin, IsReplacedForReleases) {
+  LockActor user{role, clients, name, leased_for(1h)};
+  user.acquire();
+  end_logins();
+  user.unlock();
+  EXPECT_TRUE(servers.comes_free());
+}
+
+INSTANTIATE_TEST_SUITE_P(Roles, EndedLogin, Combine(ValuesIn(all_roles), Bool()));
+
+using EndedLoginOnOneServer = EndedLogin;
+
+TEST_P(EndedLoginOnOneServer, IsReplacedForDeferredReleases) {
+  LockActor user{role, clients, name, deferred(leased_for(1h))};
+  user.acquire();
+  end_logins();
+  user.unlock();
+  EXPECT_TRUE(servers.comes_free());
+}
+
+INSTANTIATE_TEST_SUITE_P(Roles, EndedLoginOnOneServer,
+                         Combine(ValuesIn(single_server_roles), Bool()));
+
+using EndedLoginOfWaiter = EndedLogin;
+
+TEST_P(EndedLoginOfWaiter, IsReplacedDuringTheWait) {
+  servers.block();
+  LockActor user{role, clients, name, leased_for(60s)};
+  auto acquired = user.start_try_for(2 * patience);
+  ASSERT_TRUE(servers.are_waiting(1));
+  // A Lock also has a connection for its probes.
+  const auto last = servers.size() - 1;
+  ASSERT_TRUE(eventually([&] { return proxies.at(last).seen("AUTH") >= (last == 0 ? 2 : 1); }));
+  const auto before = servers.redis(last).clients_with("user=old");
+  end_login(last);
+  // The second node of a QuorumLock stays taken, so that the majority needs the last one.
+  if (role == Role::quorum) servers.redis(last).command("DEL", servers.key());
+  servers.redis().command("DEL", servers.key());
+  EXPECT_TRUE(acquired.get());
+  // Refused probes would make each later wait reconnect again and again.
+  EXPECT_TRUE(role == Role::quorum || eventually([&] {
+                const auto now = servers.redis().clients_with("user=old");
+                return std::find_first_of(now.begin(), now.end(), before.begin(), before.end()) ==
+                       now.end();
+              }));
+}
+
+INSTANTIATE_TEST_SUITE_P(Roles, EndedLoginOfWaiter,
+                         Combine(Values(Role::lock, Role::quorum), Bool()));
+
+using MissingRight = EndedLogin;
+
+TEST_P(MissingRight, ClosesNoConnection) {
+  Lock lock{clients.front(), name, leased_for(60s)};
+  lock.lock();
+  for (const auto* rule : {"resetkeys", "-eval", "-@all"}) {
+    servers.command("ACL", "SETUSER", "old", rule);
+    for (int i = 0; i < 3; ++i)
+      EXPECT_THAT(message_of<Error>([&] { lock.guarded_set("key", "1"); }), HasSubstr("NOPERM"));
+  }
+  EXPECT_EQ(proxies.first().seen("AUTH"), 1);
+}
+
+INSTANTIATE_TEST_SUITE_P(Roles, MissingRight, Combine(Values(Role::lock), Bool()));
+
+TEST(DeniedUser, IsNotLookedUpAgainAfterEachRefusal) {
+  redis_lock::Endpoint endpoint;
+  endpoint.credentials = [] { return redis_lock::Credentials{"app", "secret"}; };
+  const auto loader = std::make_shared<redis_lock::detail::AuthLoader>();
+  loader->begin(endpoint)->wait_until(redis_lock::detail::never);
+  const auto user = std::hash<std::string>{}("app");
+  EXPECT_TRUE(loader->ask_for_successor(user, endpoint));
+  EXPECT_TRUE(eventually([&] { return !loader->ask_for_successor(user, endpoint); }));
 }
 
 }  // namespace

@@ -75,6 +75,13 @@ class Proxy : public Service {
     });
   }
 
+  /// Answers all further commands of the open connections with the error `text`.
+  void log_out_connections(const std::string& text) {
+    change([&] {
+      for (auto& link : links_) link.refusal = '-' + text + "\r\n";
+    });
+  }
+
   /// While on, new connections are closed as soon as they are accepted, as if the server were down.
   /// Open connections stay.
   void refuse_connections(bool on = true) { set(refusing_, on); }
@@ -159,7 +166,8 @@ class Proxy : public Service {
     std::string requests, to_server, replies;  ///< unread, unsent, unread
     std::deque<Late> to_client;
     std::deque<Pending> pending;
-    bool held = false;  ///< the server hears no more for now
+    std::string refusal;  ///< the reply to every command, unless it is empty
+    bool held = false;    ///< the server hears no more for now
     Clock::time_point held_until = Clock::time_point::max();
     bool gone = false;     ///< the client has hung up; what it has sent goes on
     bool stalled = false;  ///< the client hears no more
@@ -288,8 +296,10 @@ class Proxy : public Service {
         return;
       }
       Pending pending{fault, std::nullopt};
-      if (old_server_ && name == "BLPOP" &&
-          command->back().find_first_not_of("0123456789") != std::string::npos) {
+      if (!link.refusal.empty()) {
+        pending.own_reply = link.refusal;
+      } else if (old_server_ && name == "BLPOP" &&
+                 command->back().find_first_not_of("0123456789") != std::string::npos) {
         pending.own_reply = "-ERR timeout is not an integer or out of range\r\n";
       } else {
         link.to_server += encode(*command);

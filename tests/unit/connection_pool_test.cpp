@@ -80,7 +80,7 @@ class PoolRules : public ::testing::Test {
   std::deque<SocketPair> sockets;
   ReleaseList resent;
   int requests_to_open = 0;
-  ConnectionPool pool{connector->topology(),
+  ConnectionPool pool{*connector,
                       *counters,
                       {[this](ReleaseList releases) { resent.add(std::move(releases)); },
                        [this](Slot) { ++requests_to_open; }}};
@@ -106,6 +106,17 @@ TEST_F(PoolRules, AFailureIsJudgedByItsCauseAndNotByItsMessage) {
   fail(open_working(), refusal("READONLY").with_message("?"));
   EXPECT_FALSE(has_idle(Choice::reserved));
   EXPECT_TRUE(is_connection_limit(refusal("ERR max number of clients reached").with_message("?")));
+}
+
+TEST_F(PoolRules, ALogoutClosesTheIdleConnectionsExceptTheReservedOne) {
+  reserve_and_wait();
+  pool.give_back(open_working());
+  auto refused = open_working();
+  sockets.back().peer_sends("-NOAUTH Authentication required.\r\n");
+  (void)refused->exchange(ping);
+  pool.give_back(std::move(refused));
+  EXPECT_FALSE(has_idle(Choice::unreserved));
+  EXPECT_TRUE(has_idle(Choice::reserved));
 }
 
 TEST_F(PoolRules, AWaitAsksForAConnectionIfNoneCanBeReserved) {

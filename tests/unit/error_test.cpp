@@ -103,6 +103,22 @@ TEST(AnError, OfTheServerIsRetryableIfTheServersStateCanEnd) {
   EXPECT_FALSE(Error(errc::server_error, "").is_retryable());
 }
 
+TEST(ADenial, IsRecognizedInTheWordingOfEachVersion) {
+  const std::pair<const char*, Denial> table[] = {
+      {"NOAUTH Authentication required.", Denial::login},
+      {"WRONGPASS invalid username-password pair", Denial::login},
+      {"NOPERM this user has no permissions to run the 'set' command or its subcommand",
+       Denial::command},
+      {"NOPERM this user has no permissions to run the 'get' command", Denial::command},
+      {"NOPERM User app has no permissions to run the 'pttl' command", Denial::command},
+      {"NOPERM User app has no permissions to run the 'scan' command", Denial::none},
+      {"NOPERM User app has no permissions to access the 'set' key", Denial::none},
+      {"NOPERM No permissions to access a key", Denial::none},
+      {"ERR ACL failure in script: User app has no permissions to run the 'set' command",
+       Denial::none}};
+  for (const auto& [text, denial] : table) EXPECT_EQ(denial_of(error(text)), denial) << text;
+}
+
 /// Error replies of real servers, by their expected class. This list repeats the library's table on
 /// purpose, so that an accidental change of that table fails a test.
 const std::vector<std::pair<ErrorClass, std::vector<std::string>>> all_messages{

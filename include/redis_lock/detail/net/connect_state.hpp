@@ -4,15 +4,20 @@
 
 #include <algorithm>
 #include <atomic>
+#include <cstddef>
+#include <functional>
 #include <memory>
 #include <mutex>
+#include <string>
 #include <utility>
 
+#include <redis_lock/detail/base/backoff.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/handshake.hpp>
 #include <redis_lock/detail/net/socket_connector.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/endpoint.hpp>
 
 namespace redis_lock::detail {
@@ -52,6 +57,7 @@ class AuthLoader : public std::enable_shared_from_this<AuthLoader>, private Pinn
     guard.unlock();
     auto task = new_shared<AuthLoadTask>();
     task->run([&] { task->material = AuthMaterial::of(endpoint); });
+    record_user(*task);
     return task;
   }
 
@@ -64,7 +70,33 @@ class AuthLoader : public std::enable_shared_from_this<AuthLoader>, private Pinn
     return after(called_at_, patience_);
   }
 
+  /// Starts a task to learn whether `user`, whom a server has denied a command, has been replaced.
+  /// Such tasks have a back-off, because a right may be missing permanently. Returns whether the
+  /// user is replaced, or the answer is pending. Does not block.
+  [[nodiscard]] bool ask_for_successor(std::size_t user, const Endpoint& endpoint) {
+    call_again_if_overdue(endpoint);
+    const std::lock_guard guard{mutex_};
+    if (is_replaced(user)) return true;
+    if (!running_ && Time::clock::now() >= may_ask_at_) start_call(endpoint);
+    if (running_) may_ask_at_ = never;
+    return running_ != nullptr;
+  }
+  /// Returns whether the latest credentials name another user than `user`: see Connection::user().
+  [[nodiscard]] bool is_replaced(std::size_t user) const noexcept { return user != latest_user_; }
+  /// Blocks until the running task, if there is one, has ended, but for `time` at most.
+  void await_running_task(milliseconds time) {
+    std::unique_lock guard{mutex_};
+    const auto task = running_;
+    guard.unlock();
+    if (task) task->wait_until(after(Time::clock::now(), time));
+  }
+
  private:
+  /// Records the user that the ended `call` has returned, unless the call has failed.
+  void record_user(const AuthLoadTask& call) noexcept {
+    if (call.has_succeeded()) latest_user_ = std::hash<std::string>{}(call.material.username);
+  }
+
   /// Starts a thread that loads for the running task, or for a new one. If no thread can be
   /// started, no task begins. Needs mutex_.
   void start_call(const Endpoint& endpoint) try {
@@ -95,6 +127,8 @@ class AuthLoader : public std::enable_shared_from_this<AuthLoader>, private Pinn
       patience_ /= 2;
       return;
     }
+    record_user(call);
+    if (may_ask_at_ == never) may_ask_at_ = after(Time::clock::now(), ask_backoff_.next());
     const auto task = std::exchange(running_, nullptr);
     guard.unlock();
     task->run([&] {
@@ -103,10 +137,14 @@ class AuthLoader : public std::enable_shared_from_this<AuthLoader>, private Pinn
     });
   }
 
-  std::mutex mutex_;                       // guards all below
-  std::shared_ptr<AuthLoadTask> running_;  // null if no task is running
-  Time called_at_{};                       // when the latest call began
-  milliseconds patience_{};                // how long after called_at_ the running task is overdue
+  std::atomic<std::size_t> latest_user_{0};  // the hash of the latest user name
+  std::mutex mutex_;                         // guards all below
+  std::shared_ptr<AuthLoadTask> running_;    // null if no task is running
+  Time called_at_{};                         // when the latest call began
+  milliseconds patience_{};  // how long after called_at_ the running task is overdue
+  /// When ask_for_successor() may start its next task, or `never` while it awaits an answer.
+  Time may_ask_at_ = Time::min();
+  Backoff ask_backoff_{timing::retry_interval, timing::probe_interval};
 };
 
 /// The state that the PendingConnections of one Connector share. Safe to share between threads.

@@ -46,6 +46,7 @@ class Connector final : public std::enable_shared_from_this<Connector>, private 
       : topology_(std::move(endpoint), *this), counters_(std::move(counters)) {}
 
   [[nodiscard]] Topology& topology() noexcept { return topology_; }
+  [[nodiscard]] AuthLoader& auth_loader() const noexcept { return *state_.server_auth; }
 
   /// Opens a connection to the master of `slot`. Blocks. Throws Failure.
   [[nodiscard]] std::unique_ptr<Connection> connect(Slot slot, Time deadline,

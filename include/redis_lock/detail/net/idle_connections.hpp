@@ -62,6 +62,13 @@ class IdleConnections {
     return due;
   }
 
+  /// Calls `visit(Connection&)` for each connection, with the mutex held.
+  template <class Visit>
+  void for_each(const Visit& visit) {
+    const std::lock_guard guard{mutex_};
+    for (auto& idle : idle_) visit(*idle.connection);
+  }
+
   /// Adds a connection that was last used at `idle.since`. Then closes the connections that have
   /// been idle for too long, and the oldest ones if the pool has too many.
   void add(Idle idle) {

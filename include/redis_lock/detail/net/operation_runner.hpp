@@ -6,6 +6,7 @@
 #include <optional>
 #include <utility>
 
+#include <redis_lock/detail/base/backoff.hpp>
 #include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/exit_state.hpp>
@@ -36,7 +37,7 @@ class OperationRunner final : private Redirector {
   OperationRunner(const Endpoint& endpoint, const std::shared_ptr<Counters>& counters,
                   ConnectionPool::Hooks hooks, milliseconds idle_timeout = default_idle_timeout)
       : connector_(new_shared<Connector>(endpoint, counters)),
-        pool_(connector_->topology(), *counters, std::move(hooks), idle_timeout) {}
+        pool_(*connector_, *counters, std::move(hooks), idle_timeout) {}
 
   /// Runs `work(Connection&)` on a pooled or a new connection, and returns its result. After a
   /// transient Failure, runs `work` again on another connection. Throws Failure when RetryPolicy
@@ -74,6 +75,10 @@ class OperationRunner final : private Redirector {
           return result;
         } catch (const Failure& failure) {
           if (connection) pool_.report_failure(*connection, failure);
+          // A caller in a tight loop would fail many times before even a fast credentials function
+          // has named the next user. So the function gets the shortest pause of a reconnect.
+          if (connection && connection->may_new_login_help())
+            connector_->auth_loader().await_running_task(Backoff{}.next());
           reserved_may_lead_to_old_master =
               connection && pool_.reserved_may_lead_to_old_master(*connection, failure);
           if (const auto last = retries.on_failure(failure, connection.get())) throw Failure{*last};

@@ -96,13 +96,14 @@ class ReleaseOutbox : Pinned {
         recent_releases_->add(*target, after(Time::clock::now(), lease), failovers);
       return result;
     } catch (const Failure& failure) {
+      const bool is_resent = failure.may_succeed_later() || (last && last->may_new_login_help());
       if (failure.is_transient()) {
         outages.begin(server(), failure,
                       is_lost || Time::clock::now() >= limits.caller_deadline.at());
       } else {
         runner_.pool().give_back(std::exchange(last, nullptr));
       }
-      if (failure.may_succeed_later()) send_after_attempt(std::move(last), *target, lease);
+      if (is_resent) send_after_attempt(std::move(last), *target, lease);
       throw;
     }
   }

@@ -60,9 +60,10 @@ class ReleaseDriver final : public BatchDriver {
 
   /// Passes each reply to its release. Returns the step that sends the releases that must be
   /// repeated or have become due, or `done` if there are none. Throws a transient Failure if the
-  /// server could not run a release.
+  /// server could not run a release. Leaves a denied release to requeue_unfinished().
   [[nodiscard]] Step on_replies(Connection& connection, const Replies& replies) override {
     std::optional<Failure> refusal;
+    bool is_denied = false;
     std::size_t read = 0;
     while (auto* const release = sent_.first()) {
       auto reply = replies[read];
@@ -71,13 +72,16 @@ class ReleaseDriver final : public BatchDriver {
       if (reply.kind == Reply::Kind::other) {  // the command was redirected to a server that failed
         refusal.emplace(errc::connection_failed, "no answer", Failure::Kind::transient);
       } else if (release->accept_reply_or_fall_back(reply)) {
-        outcome = release->on_reply(reply, release->may_be_repeat_send());
+        outcome = release->on_reply(reply, release->may_be_repeat_send(),
+                                    connection.may_new_login_help());
       }
       if (outcome == PendingRelease::Outcome::refused) refusal = retryable_failure_of(reply);
+      if (outcome == PendingRelease::Outcome::denied) is_denied = true;
       (outcome == PendingRelease::Outcome::ended ? ended_ : to_resend_).add(sent_.take());
     }
     if (refusal) throw Failure{*refusal};  // there may have been a failover
-    return begin(connection);
+    // A Failure would close the connection, although its user may merely lack a right.
+    return is_denied ? Step{Step::Action::done} : begin(connection);
   }
 
   /// Returns the unfinished releases to the queue, and schedules their next attempt.

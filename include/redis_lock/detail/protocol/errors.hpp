@@ -250,6 +250,25 @@ inline constexpr std::array known_errors{
            contains_text(reply, "The user executing the script")));  // Redis 6 to 7.0
 }
 
+/// What a server has refused on an open connection, in rising order of severity.
+enum class Denial : unsigned char {
+  none,
+  command,  // a command that locks need: the user is retired, or has never had that right
+  login     // everything, as a proxy does once the connection's token has expired
+};
+
+/// Returns what `error` shows about the user of its connection. A forbidden key, or a forbidden
+/// optional command such as SCAN, shows nothing.
+[[nodiscard]] inline Denial denial_of(const Reply& error) {
+  if (error.is_error("NOAUTH") || error.is_error("WRONGPASS")) return Denial::login;
+  // The words before and after these differ between versions.
+  for (const auto* words : {"'set' command", "'get' command", "'pttl' command", "'eval' command",
+                            "'evalsha' command"}) {
+    if (error.is_error("NOPERM") && contains_text(error, words)) return Denial::command;
+  }
+  return Denial::none;
+}
+
 /// Throws failure_of(reply) if the reply is an error.
 inline void expect_no_error(const Reply& reply) {
   if (reply.is_error()) throw failure_of(reply);

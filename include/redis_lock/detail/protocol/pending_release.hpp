@@ -53,6 +53,8 @@ class PendingRelease : Pinned {
     again,
     /// The server cannot run the release now. Move it to the ReleaseQueue.
     refused,
+    /// The server has denied the release to this login. Move it to the ReleaseQueue.
+    denied,
     /// The release is finished, and can be destroyed.
     ended
   };
@@ -198,7 +200,10 @@ class PendingRelease : Pinned {
   /// `is_repeated` is true if the release was sent on another connection than the first time. If
   /// the id then holds nothing, either the first release has run, or the attempt is delayed and may
   /// still run. So the release is sent once more, and only the second such reply counts.
-  [[nodiscard]] Outcome on_reply(const Reply& reply, bool is_repeated) noexcept {
+  ///
+  /// `may_new_login_help` is true if an error in `reply` may not occur on a later connection.
+  [[nodiscard]] Outcome on_reply(const Reply& reply, bool is_repeated,
+                                 bool may_new_login_help = false) noexcept {
     try {
       if (reply.is_error("NOSCRIPT")) return Outcome::again;
       const bool has_moved = reply.is_error("MOVED") || reply.is_error("ASK");
@@ -211,14 +216,15 @@ class PendingRelease : Pinned {
     } catch (const Failure& failure) {
       on_failure(failure);
       if (failure.may_succeed_later()) return Outcome::refused;
+      if (may_new_login_help) return Outcome::denied;
     } catch (const std::exception&) {  // no memory for the text
     }
     return Outcome::ended;
   }
 
   /// Called if the release got a final error, or if the server has not replied within the retry
-  /// time of an operation. In the second case, and after an error for which is_write_suspension()
-  /// is true, the release is still resent. The base version does nothing.
+  /// time of an operation. In the second case, and after an error that time or a new login may
+  /// end, the release is still resent. The base version does nothing.
   virtual void on_failure(const Failure&) noexcept {}
 
   /// The time from which a transient failure is reported. `never` if no report is wanted, or if one
