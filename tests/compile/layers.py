@@ -6,7 +6,7 @@ import pathlib
 import re
 import sys
 
-layers = ["base", "protocol", "net", "lock", "quorum", "impl"]  # impl: what the public headers define
+layers = ["base", "protocol", "net", "lock", "pool", "client", "quorum", "impl"]  # impl: what the public headers define
 values = ["endpoint", "error", "event", "node_status", "options", "reply", "stats", "version"]  # public, and without I/O
 root = pathlib.Path(sys.argv[1])
 ground = "redis_lock/detail/base/system"  # the headers that may deal with the operating system

@@ -2,7 +2,8 @@
 """check_lock_path.py <program> <page>: compares the call path of lock() in the page with a backtrace.
 
 The frames from BasicLock::lock to send() must be those of the page's table, and none in a higher layer
-than the one before it. A function object is compared with the frame that has passed it down.
+than the one before it. A function object is compared with the frame that has passed it down. The one call
+upwards is that of the Transport's entry point, which is a function pointer.
 """
 import pathlib
 import re
@@ -11,7 +12,7 @@ import sys
 import tempfile
 import time
 
-layers = ["base", "protocol", "net", "lock", "impl"]  # from the lowest
+layers = ["base", "protocol", "net", "lock", "pool", "client", "impl"]  # from the lowest
 
 program, page = sys.argv[1:]
 with tempfile.TemporaryDirectory() as folder:
@@ -52,7 +53,7 @@ if names[0] != "BasicLock::lock":
     sys.exit("no backtrace:\n" + trace.stdout + trace.stderr)
 # A function object is passed down by a higher layer, so its caller does not need to know it.
 direct = [frame for frame, (called, _) in zip(frames, [("", 0), *frames]) if not called.endswith("operator()")]
-if any(below > above for (_, below), (_, above) in zip(direct, direct[1:])):
+if any(below > above and called != "acquire_over_client" for (called, below), (_, above) in zip(direct, direct[1:])):
     sys.exit("a frame is in a higher layer than its caller")
 if names != table:
     sys.exit(f"{page} has\n" + "\n".join(table))

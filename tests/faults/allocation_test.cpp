@@ -10,7 +10,7 @@
 
 #include <malloc.h>
 
-#include <redis_lock/detail/lock/renewer.hpp>
+#include <redis_lock/detail/client/renewer.hpp>
 
 #include "role_fault.hpp"
 #include "support/immediate_renewals.hpp"

@@ -18,16 +18,16 @@
 
 #include <fcntl.h>
 
+#include <redis_lock/detail/client/deferred_unlock.hpp>
 #include <redis_lock/detail/lock/acquisition_driver.hpp>
-#include <redis_lock/detail/lock/deferred_unlock.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
 #include <redis_lock/detail/net/borrowed_connection.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connector.hpp>
-#include <redis_lock/detail/net/operation_runner.hpp>
-#include <redis_lock/detail/net/release_outbox.hpp>
 #include <redis_lock/detail/net/reply_reader.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
+#include <redis_lock/detail/pool/operation_runner.hpp>
+#include <redis_lock/detail/pool/release_outbox.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/redis_lock.hpp>
 

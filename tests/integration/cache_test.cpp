@@ -3,8 +3,8 @@
 
 #include <list>
 
+#include <redis_lock/detail/client/shared_value.hpp>
 #include <redis_lock/detail/impl/value_lock.hpp>
-#include <redis_lock/detail/lock/shared_value.hpp>
 
 #include "integration.hpp"
 

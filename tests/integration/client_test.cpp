@@ -6,8 +6,8 @@
 
 #include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/loop.hpp>
-#include <redis_lock/detail/lock/maintenance.hpp>
-#include <redis_lock/detail/net/operation_runner.hpp>
+#include <redis_lock/detail/client/maintenance.hpp>
+#include <redis_lock/detail/pool/operation_runner.hpp>
 
 #include "integration.hpp"
 #include "support/environment.hpp"

@@ -1,4 +1,4 @@
-#include <redis_lock/detail/lock/keyspace.hpp>
+#include <redis_lock/detail/client/keyspace.hpp>
 
 #include "integration.hpp"
 

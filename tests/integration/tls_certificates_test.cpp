@@ -1,6 +1,6 @@
 #include <fstream>
 
-#include <redis_lock/detail/net/pending_connection.hpp>
+#include <redis_lock/detail/pool/pending_connection.hpp>
 
 #include "over_tls.hpp"
 #include "support/environment.hpp"

@@ -8,7 +8,7 @@
 
 #include <hiredis/hiredis_ssl.h>
 
-#include <redis_lock/detail/net/connector.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
 
 #include "support/awaited.hpp"
 #include "support/no_lock_analysis.hpp"

@@ -1,7 +1,7 @@
 // The commands and scripts that are sent. For company, tests/interop has Python processes.
 
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connector.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
 
 #include "integration.hpp"

@@ -9,8 +9,8 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/client/renewer.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
-#include <redis_lock/detail/lock/renewer.hpp>
 
 namespace redis_lock_test {
 

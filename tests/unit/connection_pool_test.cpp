@@ -4,8 +4,8 @@
 
 #include <gtest/gtest.h>
 
-#include <redis_lock/detail/net/connection_pool.hpp>
-#include <redis_lock/detail/net/connector.hpp>
+#include <redis_lock/detail/pool/connection_pool.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
 
 #include "socket_pair.hpp"
 #include "support/eventually.hpp"

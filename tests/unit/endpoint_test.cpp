@@ -3,8 +3,8 @@
 #include <sstream>
 #include <string_view>
 
-#include <redis_lock/detail/net/handshake.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/pool/handshake.hpp>
 #include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/endpoint.hpp>

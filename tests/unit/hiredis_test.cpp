@@ -7,7 +7,7 @@
 #include <redis_lock/detail/net/pipeline.hpp>
 #include <redis_lock/detail/net/reply_reader.hpp>
 #include <redis_lock/detail/net/reply_wait.hpp>
-#include <redis_lock/detail/net/socket_connector.hpp>
+#include <redis_lock/detail/pool/socket_connector.hpp>
 #include <redis_lock/reply.hpp>
 
 #include "replies.hpp"

@@ -11,9 +11,9 @@
 #include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/loop.hpp>
+#include <redis_lock/detail/client/renewer.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
-#include <redis_lock/detail/lock/renewer.hpp>
 #include <redis_lock/event.hpp>
 #include <redis_lock/options.hpp>
 

@@ -5,7 +5,7 @@
 
 #include <gmock/gmock.h>
 
-#include <redis_lock/detail/net/socket_connector.hpp>
+#include <redis_lock/detail/pool/socket_connector.hpp>
 
 #include "replies.hpp"
 

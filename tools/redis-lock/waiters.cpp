@@ -14,11 +14,11 @@
 #include <thread>
 #include <utility>
 
+#include <redis_lock/detail/client/keyspace.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
-#include <redis_lock/detail/lock/keyspace.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/endpoint.hpp>

@@ -9,8 +9,8 @@
 #include <redis_lock/basic_lock.hpp>
 #include <redis_lock/detail/base/async_wait.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/client/async_acquisition.hpp>
 #include <redis_lock/detail/impl/basic_lock.hpp>
-#include <redis_lock/detail/lock/async_acquisition.hpp>
 
 namespace redis_lock {
 

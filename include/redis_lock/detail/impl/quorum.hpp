@@ -9,9 +9,9 @@
 #include <vector>
 
 #include <redis_lock/detail/base/config.hpp>
+#include <redis_lock/detail/client/client_state.hpp>
 #include <redis_lock/detail/impl/basic_lock.hpp>
 #include <redis_lock/detail/impl/client.hpp>
-#include <redis_lock/detail/lock/client_state.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/detail/quorum/majority.hpp>
 #include <redis_lock/node_status.hpp>

@@ -16,7 +16,7 @@
 
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/system.hpp>
-#include <redis_lock/detail/lock/renewer.hpp>
+#include <redis_lock/detail/client/renewer.hpp>
 #include <redis_lock/detail/quorum/quorum_channels.hpp>
 #include <redis_lock/event.hpp>
 

@@ -20,12 +20,12 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connection_pool.hpp>
-#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
-#include <redis_lock/detail/net/operation_runner.hpp>
-#include <redis_lock/detail/net/pending_connection.hpp>
-#include <redis_lock/detail/net/release_outbox.hpp>
+#include <redis_lock/detail/pool/connection_pool.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
+#include <redis_lock/detail/pool/operation_runner.hpp>
+#include <redis_lock/detail/pool/pending_connection.hpp>
+#include <redis_lock/detail/pool/release_outbox.hpp>
 #include <redis_lock/detail/protocol/pending_release.hpp>
 #include <redis_lock/detail/quorum/node_health.hpp>
 #include <redis_lock/endpoint.hpp>

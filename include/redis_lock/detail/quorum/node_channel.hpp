@@ -15,7 +15,7 @@
 #include <utility>
 
 #include <redis_lock/detail/base/ownership.hpp>
-#include <redis_lock/detail/lock/deferred_unlock.hpp>
+#include <redis_lock/detail/client/deferred_unlock.hpp>
 #include <redis_lock/detail/protocol/acquisition.hpp>
 #include <redis_lock/detail/quorum/node.hpp>
 #include <redis_lock/detail/quorum/quorum_state.hpp>

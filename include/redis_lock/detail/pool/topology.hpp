@@ -21,9 +21,9 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/base/system_socket.hpp>
-#include <redis_lock/detail/net/connect_state.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/socket_connector.hpp>
+#include <redis_lock/detail/pool/connect_state.hpp>
+#include <redis_lock/detail/pool/socket_connector.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/discovery.hpp>
 #include <redis_lock/detail/protocol/error_messages.hpp>

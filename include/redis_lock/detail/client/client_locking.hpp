@@ -11,8 +11,8 @@
 #include <utility>
 
 #include <redis_lock/detail/base/exit_state.hpp>
-#include <redis_lock/detail/lock/client_state.hpp>
-#include <redis_lock/detail/lock/deferred_unlock.hpp>
+#include <redis_lock/detail/client/client_state.hpp>
+#include <redis_lock/detail/client/deferred_unlock.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 
 namespace redis_lock::detail {

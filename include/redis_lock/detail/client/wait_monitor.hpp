@@ -22,11 +22,11 @@
 #include <redis_lock/detail/base/job_set.hpp>
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
-#include <redis_lock/detail/net/async_operation.hpp>
-#include <redis_lock/detail/net/batch_driver.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/operation_runner.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/pool/async_operation.hpp>
+#include <redis_lock/detail/pool/batch_driver.hpp>
+#include <redis_lock/detail/pool/operation_runner.hpp>
+#include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>

@@ -12,11 +12,11 @@
 #include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connection_pool.hpp>
-#include <redis_lock/detail/net/connector.hpp>
 #include <redis_lock/detail/net/outages.hpp>
-#include <redis_lock/detail/net/retry_policy.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/pool/connection_pool.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
+#include <redis_lock/detail/pool/retry_policy.hpp>
+#include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/endpoint.hpp>

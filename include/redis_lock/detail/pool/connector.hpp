@@ -15,12 +15,12 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
-#include <redis_lock/detail/net/connect_state.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/idle_connections.hpp>
-#include <redis_lock/detail/net/pending_connection.hpp>
 #include <redis_lock/detail/net/round_trips.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/pool/connect_state.hpp>
+#include <redis_lock/detail/pool/idle_connections.hpp>
+#include <redis_lock/detail/pool/pending_connection.hpp>
+#include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/endpoint.hpp>

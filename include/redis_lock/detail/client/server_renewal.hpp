@@ -7,12 +7,12 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/loop.hpp>
+#include <redis_lock/detail/client/renewer.hpp>
 #include <redis_lock/detail/lock/lease.hpp>
-#include <redis_lock/detail/lock/renewer.hpp>
-#include <redis_lock/detail/net/async_operation.hpp>
-#include <redis_lock/detail/net/batch_driver.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/operation_runner.hpp>
+#include <redis_lock/detail/pool/async_operation.hpp>
+#include <redis_lock/detail/pool/batch_driver.hpp>
+#include <redis_lock/detail/pool/operation_runner.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>

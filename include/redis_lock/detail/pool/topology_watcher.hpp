@@ -18,9 +18,9 @@
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connector.hpp>
-#include <redis_lock/detail/net/pending_connection.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
+#include <redis_lock/detail/pool/pending_connection.hpp>
+#include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/discovery.hpp>
 #include <redis_lock/endpoint.hpp>

@@ -10,9 +10,9 @@
 #include <utility>
 #include <vector>
 
-#include <redis_lock/detail/lock/client_state.hpp>
+#include <redis_lock/detail/client/client_state.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>

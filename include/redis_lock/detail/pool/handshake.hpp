@@ -17,7 +17,7 @@
 #include <redis_lock/detail/base/system_socket.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 #include <redis_lock/detail/net/openssl.hpp>
-#include <redis_lock/detail/net/socket_connector.hpp>
+#include <redis_lock/detail/pool/socket_connector.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/endpoint.hpp>

@@ -14,11 +14,11 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connection_pool.hpp>
-#include <redis_lock/detail/net/operation_runner.hpp>
-#include <redis_lock/detail/net/recent_releases.hpp>
-#include <redis_lock/detail/net/release_sender.hpp>
-#include <redis_lock/detail/net/retry_policy.hpp>
+#include <redis_lock/detail/pool/connection_pool.hpp>
+#include <redis_lock/detail/pool/operation_runner.hpp>
+#include <redis_lock/detail/pool/recent_releases.hpp>
+#include <redis_lock/detail/pool/release_sender.hpp>
+#include <redis_lock/detail/pool/retry_policy.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>

@@ -15,10 +15,10 @@
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
-#include <redis_lock/detail/net/connector.hpp>
-#include <redis_lock/detail/net/idle_connections.hpp>
-#include <redis_lock/detail/net/reservations.hpp>
-#include <redis_lock/detail/net/topology.hpp>
+#include <redis_lock/detail/pool/connector.hpp>
+#include <redis_lock/detail/pool/idle_connections.hpp>
+#include <redis_lock/detail/pool/reservations.hpp>
+#include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/pending_release.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>

@@ -15,8 +15,8 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
-#include <redis_lock/detail/net/handshake.hpp>
-#include <redis_lock/detail/net/socket_connector.hpp>
+#include <redis_lock/detail/pool/handshake.hpp>
+#include <redis_lock/detail/pool/socket_connector.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/endpoint.hpp>
 
