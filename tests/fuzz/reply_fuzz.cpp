@@ -19,6 +19,7 @@
 #include <fcntl.h>
 
 #include <redis_lock/detail/client/deferred_unlock.hpp>
+#include <redis_lock/detail/client/keyspace.hpp>
 #include <redis_lock/detail/lock/acquisition_driver.hpp>
 #include <redis_lock/detail/lock/event_dispatcher.hpp>
 #include <redis_lock/detail/lock/lease.hpp>

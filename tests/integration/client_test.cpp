@@ -269,7 +269,7 @@ class Idle : public ::testing::Test {
   /// trips come first, so that the connections become idle together however slow the server is.
   static void use(detail::OperationRunner& runner, int how_many) {
     if (how_many == 0) return;
-    (void)runner.perform(detail::OperationLimits{1s}, [&](detail::Connection& connection) {
+    (void)runner.perform(detail::OperationParameters{1s}, [&](detail::Connection& connection) {
       auto reply = detail::send_command(connection, detail::Commands{}.add({"GET", "lock:a"}));
       use(runner, how_many - 1);
       return reply;

@@ -51,7 +51,7 @@ struct NonBlockingArguments {
   const Deadline& deadline;    // ends both the wait for the lock and retries
   Loop& loop;
   Loop::Job& job;             // scheduled whenever the acquisition can make progress
-  Time outage_since = never;  // see OperationLimits::outage_since
+  Time outage_since = never;  // see OperationParameters::outage_since
 };
 
 /// The non-blocking counterpart of Backend::acquire(), driven by the I/O loop of the Client. Each
@@ -313,7 +313,7 @@ class AsyncAcquisition final : public Loop::Job,
     std::optional<NonBlockingAcquisition<Backend>> acquiring;  // set in the phase `trying`
     typename LocalState<Backend>::LeasePtr granted_lease;      // set in the phase `granted`
     Time entered_gate_at{};                                    // when the phase `trying` began
-    Time outage_since = never;                                 // see OperationLimits::outage_since
+    Time outage_since = never;  // see OperationParameters::outage_since
     /// When the granted lock is released unless the receiver has taken it. It may be `never`.
     Time offer_expires_at{};
     /// True if the lease was already lost when the lock was offered to the receiver. The receiver

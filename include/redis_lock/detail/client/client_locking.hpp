@@ -138,7 +138,7 @@ inline std::optional<Event::Kind> release_over_client(SingleServer& server,
     if (!lease->is_loss_confirmed_by_server()) client.abandon(*lease);
     return Event::Kind::lost;
   }
-  return server.await_release(*lease, was_lost, [&](const OperationLimits& limits) {
+  return server.await_release(*lease, was_lost, [&](const OperationParameters& limits) {
     return client.release_and_wait(lease, was_lost, limits, buffer);
   });
 }

@@ -85,7 +85,7 @@ class ClientState final : public Transport {
   /// Runs `work(Connection&)`, and returns its result. After a transient failure, reconnects and
   /// runs `work` again within `limits`. Throws Failure.
   template <class Work>
-  auto run_inline(const OperationLimits& limits, const Work& work) {
+  auto run_inline(const OperationParameters& limits, const Work& work) {
     const EnsureSendingGuard maintain{*this};
     process_->start_topology_watcher();
     return process_->runner.perform(limits, work);
@@ -99,7 +99,8 @@ class ClientState final : public Transport {
 
   /// Sends the release of `lease`, and returns its result: see ReleaseOutbox::send_and_wait().
   [[nodiscard]] ScriptResult release_and_wait(const std::shared_ptr<Lease>& lease, bool is_lost,
-                                              const OperationLimits& limits, Commands& commands) {
+                                              const OperationParameters& limits,
+                                              Commands& commands) {
     const EnsureSendingGuard maintain{*this};
     return outbox().send_and_wait(lease, lease->longest_ttl(), is_lost, limits, commands);
   }

@@ -1,9 +1,11 @@
 #pragma once
 
-// Finds all locks in a keyspace: decides which keys are locks, and scans the servers for them.
+// Finds all locks in a keyspace: decides which keys are locks, scans the servers for them, and
+// frees them for reset_all().
 
 #include <algorithm>
 #include <array>
+#include <cstddef>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -148,6 +150,61 @@ template <class Link>
   return !nodes.is_error() && (contains_text(nodes, "->-") || contains_text(nodes, "-<-"));
 }
 
+/// The result of one SCAN command.
+struct ScanPage {
+  /// The cursor for the next SCAN, or "0" if the scan is complete.
+  std::string next_cursor;
+  std::vector<std::string> keys;
+};
+
+/// Returns a pattern for SCAN that matches all keys with one of the prefixes. A pattern has no
+/// alternatives, so for several prefixes it lists the characters that each position may have, and
+/// matches a few other keys, too: "ab" and "cde" give "[ac][bd]*".
+[[nodiscard]] inline std::string scan_pattern(const std::vector<std::string_view>& prefixes) {
+  auto length = prefixes.front().size();
+  for (const auto prefix : prefixes) length = std::min(length, prefix.size());
+  std::string pattern;
+  for (std::size_t i = 0; i < length; ++i) {
+    std::string characters;
+    for (const auto prefix : prefixes) {
+      if (std::string_view{"*?[]\\^-"}.find(prefix[i]) != std::string_view::npos)
+        characters += '\\';
+      characters += prefix[i];
+    }
+    pattern += prefixes.size() == 1 ? characters : '[' + characters + ']';
+  }
+  return pattern + '*';
+}
+
+/// Sends one SCAN from `cursor`. Returns the next cursor, and the keys found that begin with one of
+/// the prefixes. `prefixes` must not be empty.
+template <class Link>
+[[nodiscard]] ScanPage scan(Link& link, const std::vector<std::string_view>& prefixes,
+                            std::string_view cursor) {
+  Commands command;
+  command.add({"SCAN", cursor, "MATCH", scan_pattern(prefixes), "COUNT", "1000"})
+      .allow_large_replies();
+  auto reply = send_command(link, command);
+  expect_reply(reply, reply.elements.size() == 2 && reply.elements[1].kind == Reply::Kind::array,
+               "SCAN");
+  ScanPage scanned{reply.elements[0].text, {}};
+  for (auto& key : reply.elements[1].elements) {
+    const bool is_wanted = std::any_of(prefixes.begin(), prefixes.end(), [&](auto prefix) {
+      return key.text.compare(0, prefix.size(), prefix) == 0;
+    });
+    // With only one prefix, the pattern of the SCAN is exact, so every key must have that prefix.
+    expect_reply(key, is_wanted || prefixes.size() > 1, "SCAN");
+    if (is_wanted) scanned.keys.push_back(std::move(key.text));
+  }
+  return scanned;
+}
+/// Sends one SCAN from `cursor`. Returns the next cursor, and the keys found that begin with
+/// `prefix`.
+template <class Link>
+[[nodiscard]] ScanPage scan(Link& link, std::string_view prefix, std::string_view cursor) {
+  return scan(link, std::vector<std::string_view>(1, prefix), cursor);
+}
+
 /// Finds the keys of all locks in the client's namespace with SCAN, on every master. Throws Error,
 /// which names `operation`.
 ///
@@ -205,6 +262,42 @@ void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& 
     if (slot_map == before && (walk > 1 || std::none_of(servers.begin(), servers.end(), is_open)))
       return;
   }
+}
+
+/// Scans all masters for locks, and frees each of them by force, whoever holds it. Returns the
+/// number of locks that were held.
+inline std::size_t reset_all_locks(ClientState& client, const std::string& key_prefix,
+                                   const std::string& signal_prefix,
+                                   const std::string& fence_prefix) {
+  const auto signal_expire = std::to_string(Options{}.signal_expire.count());
+  std::size_t held = 0;
+  const auto reset = [&](Connection& connection, const std::vector<std::string>& found,
+                         std::vector<MovedKey>& moved_keys) {
+    std::vector<Keys> all;
+    for (const auto& whole_key : found) {
+      const auto key = without_namespace(client.endpoint(), whole_key);
+      const auto shared = find_shared_key_prefix(key);
+      auto keys = shared ? keys_of(key.substr(shared->prefix.size()), {}, shared->kind)
+                         : Keys{key, signal_prefix + key.substr(key_prefix.size())};
+      keys = in_namespace(client.endpoint(), std::move(keys));
+      // The keys of a real lock share one cluster slot.
+      if (client.slot_of(keys.signal) == client.slot_of(whole_key)) all.push_back(std::move(keys));
+    }
+    if (all.empty()) return;
+    auto replies = reset_each(connection, all, signal_expire);
+    for (std::size_t i = 0; i < all.size(); ++i) {
+      auto& reply = replies[i];
+      if (shows_key_moved(reply)) reply = reset_split_keys(connection, all[i], signal_expire);
+      if (shows_key_moved(reply)) {
+        moved_keys.push_back({all[i].lock, std::move(reply)});
+      } else if (all[i].kind == Keys::Kind::lock || !is_acl_error(reply)) {
+        held += was_held(reply) ? 1U : 0U;
+      }
+    }
+  };
+  const LockKeys locks{key_prefix, signal_prefix, fence_prefix, client.is_cluster()};
+  scan_lock_keys(client, "reset_all", locks, reset);
+  return held;
 }
 
 }  // namespace redis_lock::detail

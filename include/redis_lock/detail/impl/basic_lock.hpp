@@ -197,4 +197,30 @@ std::string BasicLock<Backend>::id() const {
   return lease ? std::string(detail::display_id(lease->id)) : state_->options().id;
 }
 
+template <class Backend>
+bool BasicLock<Backend>::acquire_with_request(const detail::LockRequest& request) {
+  const bool is_acquired = state_->call_acquire(request.operation, request.deadline,
+                                                request.retry_deadline, request.cancellation);
+  if (request.found_busy && (!is_acquired || state_->local_state().was_contended))
+    *request.found_busy = true;
+  return is_acquired;
+}
+
+template <class Backend>
+void BasicLock<Backend>::throw_if_held_by_caller(const char* operation) const {
+  if (state_->shared_lock_hooks.throw_if_held_by_caller)
+    state_->shared_lock_hooks.throw_if_held_by_caller(operation);
+  if (state_->owns_lock()) state_->throw_if_held_by_caller(operation);
+}
+
+template <class Backend>
+const Options& BasicLock<Backend>::validated_options() const noexcept {
+  return state_->options();
+}
+
+template <class Backend>
+const std::string& BasicLock<Backend>::key_namespace() const noexcept {
+  return state_->backend().transport().endpoint().key_namespace;
+}
+
 }  // namespace redis_lock

@@ -14,6 +14,7 @@
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/operation_parameters.hpp>
 #include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/pool/connection_pool.hpp>
 #include <redis_lock/detail/pool/connector.hpp>
@@ -23,6 +24,7 @@
 #include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/step.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/error.hpp>
 
@@ -50,7 +52,7 @@ class AsyncOperation : Pinned {
   /// connection or a reply beyond `give_up_at`. `first` is an idle connection for the first
   /// attempt; if it is null, the operation finds its own.
   AsyncOperation(OperationRunner& runner, Loop& loop, Loop::Job& job, const Driver& driver,
-                 const OperationLimits& limits, Time give_up_at = never,
+                 const OperationParameters& limits, Time give_up_at = never,
                  std::unique_ptr<Connection> first = nullptr)
       : runner_(runner),
         loop_(loop),
@@ -360,7 +362,7 @@ class AsyncOperation : Pinned {
   Loop& loop_;
   Loop::Job& job_;
   const Driver driver_;
-  const OperationLimits limits_;
+  const OperationParameters limits_;
   RetryPolicy retries_;
   const Time give_up_at_;
 

@@ -6,6 +6,7 @@
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/step.hpp>
 
 namespace redis_lock::detail {
 

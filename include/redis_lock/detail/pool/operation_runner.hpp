@@ -12,6 +12,7 @@
 #include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/operation_parameters.hpp>
 #include <redis_lock/detail/net/outages.hpp>
 #include <redis_lock/detail/pool/connection_pool.hpp>
 #include <redis_lock/detail/pool/connector.hpp>
@@ -43,7 +44,7 @@ class OperationRunner final : private Redirector {
   /// transient Failure, runs `work` again on another connection. Throws Failure when RetryPolicy
   /// gives up. Blocks.
   template <class Work>
-  auto perform(const OperationLimits& limits, const Work& work) {
+  auto perform(const OperationParameters& limits, const Work& work) {
     using Choice = ConnectionPool::Choice;
     RetryPolicy retries{limits, *connector_};
     const auto take_idle = [&] {
@@ -97,7 +98,7 @@ class OperationRunner final : private Redirector {
   }
 
   /// Prepares `connection` for an attempt of the operation that has these `limits`.
-  void prepare_connection(Connection& connection, const OperationLimits& limits) {
+  void prepare_connection(Connection& connection, const OperationParameters& limits) {
     connection.set_owner(pool_);
     connection.begin_operation(
         {limits.caller_deadline.at(), limits.cancellation, limits.monitored_wait, limits.slot,

@@ -76,8 +76,8 @@ class ReleaseOutbox : Pinned {
   /// `lease` is the longest time for which the key may remain. `is_lost` is true if the lock is
   /// known to be lost: see Outages. `commands` is a scratch buffer.
   [[nodiscard]] ScriptResult send_and_wait(const std::shared_ptr<const ReleaseTarget>& target,
-                                           milliseconds lease, bool is_lost, OperationLimits limits,
-                                           Commands& commands) {
+                                           milliseconds lease, bool is_lost,
+                                           OperationParameters limits, Commands& commands) {
     const auto server = [&] { return runner_.topology().presumed_server_of(limits.slot); };
     auto& outages = runner_.outages();
     std::unique_ptr<Connection> last;
@@ -240,7 +240,7 @@ class ReleaseOutbox : Pinned {
     const auto now = Time::clock::now();
     auto& topology = runner_.topology();
     while (const auto key = queue_.first_due_key(now, [](const PendingRelease&) { return true; })) {
-      OperationLimits limits{milliseconds::zero(), deadline, nullptr, topology.slot_of(*key)};
+      OperationParameters limits{milliseconds::zero(), deadline, nullptr, topology.slot_of(*key)};
       limits.is_for_holder = limits.has_independent_replies = true;
       ReleaseDriver drive{queue_, topology, limits.slot};
       const auto send = [&](Connection& connection) {

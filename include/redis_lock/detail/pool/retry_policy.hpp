@@ -1,6 +1,6 @@
 #pragma once
 
-// The limits of one operation, and the rule that decides whether it is retried.
+// The rule that decides whether an operation is retried.
 
 #include <algorithm>
 #include <memory>
@@ -12,6 +12,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/net/connection.hpp>
+#include <redis_lock/detail/net/operation_parameters.hpp>
 #include <redis_lock/detail/net/outages.hpp>
 #include <redis_lock/detail/pool/connector.hpp>
 #include <redis_lock/detail/pool/topology.hpp>
@@ -29,7 +30,7 @@ class RetryPolicy {
  public:
   /// Creates the policy for one operation, before its first attempt. `limits` and `connector` must
   /// outlive this object.
-  RetryPolicy(const OperationLimits& limits, Connector& connector)
+  RetryPolicy(const OperationParameters& limits, Connector& connector)
       : limits_(limits), connector_(connector), retry_timer_(limits.outage_since) {}
 
   /// Records that an attempt starts to open a new connection, and returns the deadline for
@@ -103,7 +104,7 @@ class RetryPolicy {
   }
 
  private:
-  const OperationLimits& limits_;
+  const OperationParameters& limits_;
   Connector& connector_;
   Topology& topology_ = connector_.topology();
   RetryTimer retry_timer_;

@@ -153,37 +153,6 @@ class Commands {
 using redis_lock::Reply;
 using Replies = std::vector<Reply>;
 
-/// What a driver wants its operation to do next.
-///
-/// A driver decides what one operation sends, and what the replies mean. AcquisitionDriver and the
-/// classes derived from BatchDriver are drivers. The code that runs a driver, such as
-/// AsyncOperation, does the I/O and the retries. It uses these members of the driver:
-///
-///   begin(connection)                Returns the first step. Is called again on each retry.
-///   commands()                       Returns the commands of an `exchange` step.
-///   on_replies(connection, replies)  Handles the replies to those commands. Returns the next step.
-///   on_pause_end(connection)         Returns the step that follows a `pause` step.
-///   on_failure(connection)           Is called while a Failure is being handled. Throws to have
-///                                    the operation retried or failed, or returns nothing to end
-///                                    it.
-///   is_batch                         A constant: true if the operation may use the connection that
-///                                    is reserved for renewals, probes and queued releases.
-///
-/// The functions that return a step may throw Failure.
-struct Step {
-  enum class Action : unsigned char {
-    exchange,  // send commands(), then call on_replies()
-    pause,     // sleep for `pause_or_block_time`, then call on_pause_end()
-    acquired,  // the operation has finished, and holds a lease that ends at `lease_end`
-    done       // the operation has finished, and has acquired nothing
-  };
-  Action action;
-  /// The length of a pause. For an exchange, how long the server may block before it replies.
-  milliseconds pause_or_block_time{};
-  /// The time at which the acquired lease ends, or `never` if it has no expiry.
-  Time lease_end{};
-};
-
 /// Returns the setup commands for a new connection to this endpoint: AUTH, SELECT and CLIENT
 /// SETNAME, each only if needed.
 [[nodiscard]] inline Commands setup_commands(const Endpoint& endpoint) {
@@ -268,61 +237,6 @@ template <class Link>
   Commands commands;
   add_call(commands, call);
   return send_command(link, commands);
-}
-
-/// The result of one SCAN command.
-struct ScanPage {
-  /// The cursor for the next SCAN, or "0" if the scan is complete.
-  std::string next_cursor;
-  std::vector<std::string> keys;
-};
-
-/// Returns a pattern for SCAN that matches all keys with one of the prefixes. A pattern has no
-/// alternatives, so for several prefixes it lists the characters that each position may have, and
-/// matches a few other keys, too: "ab" and "cde" give "[ac][bd]*".
-[[nodiscard]] inline std::string scan_pattern(const std::vector<std::string_view>& prefixes) {
-  auto length = prefixes.front().size();
-  for (const auto prefix : prefixes) length = std::min(length, prefix.size());
-  std::string pattern;
-  for (std::size_t i = 0; i < length; ++i) {
-    std::string characters;
-    for (const auto prefix : prefixes) {
-      if (std::string_view{"*?[]\\^-"}.find(prefix[i]) != std::string_view::npos)
-        characters += '\\';
-      characters += prefix[i];
-    }
-    pattern += prefixes.size() == 1 ? characters : '[' + characters + ']';
-  }
-  return pattern + '*';
-}
-
-/// Sends one SCAN from `cursor`. Returns the next cursor, and the keys found that begin with one of
-/// the prefixes. `prefixes` must not be empty.
-template <class Link>
-[[nodiscard]] ScanPage scan(Link& link, const std::vector<std::string_view>& prefixes,
-                            std::string_view cursor) {
-  Commands command;
-  command.add({"SCAN", cursor, "MATCH", scan_pattern(prefixes), "COUNT", "1000"})
-      .allow_large_replies();
-  auto reply = send_command(link, command);
-  expect_reply(reply, reply.elements.size() == 2 && reply.elements[1].kind == Reply::Kind::array,
-               "SCAN");
-  ScanPage scanned{reply.elements[0].text, {}};
-  for (auto& key : reply.elements[1].elements) {
-    const bool is_wanted = std::any_of(prefixes.begin(), prefixes.end(), [&](auto prefix) {
-      return key.text.compare(0, prefix.size(), prefix) == 0;
-    });
-    // With only one prefix, the pattern of the SCAN is exact, so every key must have that prefix.
-    expect_reply(key, is_wanted || prefixes.size() > 1, "SCAN");
-    if (is_wanted) scanned.keys.push_back(std::move(key.text));
-  }
-  return scanned;
-}
-/// Sends one SCAN from `cursor`. Returns the next cursor, and the keys found that begin with
-/// `prefix`.
-template <class Link>
-[[nodiscard]] ScanPage scan(Link& link, std::string_view prefix, std::string_view cursor) {
-  return scan(link, std::vector<std::string_view>(1, prefix), cursor);
 }
 
 /// The commands of a batch that must be sent a second time. After NOSCRIPT, they go to the same
