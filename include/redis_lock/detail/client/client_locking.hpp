@@ -27,6 +27,16 @@ class ClientAcquiring : public SingleServer::Acquiring {
                         call.awaited_value ? call.awaited_value->key : std::string_view{},
                         call.deadline, server.uses_min_hold()) {
     limits.monitored_wait = &monitored_wait_;
+    // If the previous release is unconfirmed, our own old id may still block this attempt, so the
+    // Acquisition must know of it. There are two exceptions: a read lock does not block another
+    // read lock, and a release within min_hold neither frees the key nor wakes a waiter.
+    const auto& before = call.unconfirmed_release;
+    const auto reads = [](const Keys& keys) { return keys.kind == Keys::Kind::reading; };
+    if (before && !(reads(*before->keys) && reads(acquisition.keys())) &&
+        !before->is_within_min_hold())
+      acquisition.order_after_unconfirmed_release(
+          release_call(*before->keys, before->id, before->signal_expire),
+          before->may_be_freed_by_resend);
     acquisition.set_monitor(monitored_wait_, client_.contention().find(server.key_hash()));
   }
 

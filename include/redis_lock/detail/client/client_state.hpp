@@ -9,6 +9,7 @@
 #include <thread>
 #include <utility>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/exit_state.hpp>
@@ -94,6 +95,7 @@ class ClientState final : public Transport {
   /// Returns the Transport of `backend`, which must have been constructed from a Client.
   template <class Backend>
   [[nodiscard]] static ClientState& of(const Backend& backend) noexcept {
+    REDIS_LOCK_INVARIANT(!backend.transport().is_borrowed());
     return static_cast<ClientState&>(backend.transport());
   }
 

@@ -21,7 +21,8 @@
 #include <redis_lock/detail/net/reply_wait.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
-#include <redis_lock/endpoint.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
 
 namespace redis_lock::detail {
 
@@ -32,9 +33,7 @@ namespace redis_lock::detail {
 /// the operation leaves a reply on its way, the owner would mistake it for the reply to the next
 /// command. The destructor then puts the context into hiredis's error state.
 ///
-/// A reply may take as long as the owner's receive timeout. If there is none, it may take the
-/// default retry_for, because the operation cannot be retried on another connection. The deadline
-/// of a timed call shortens that time, but not below the default command_timeout.
+/// A reply may take as long as the owner's receive timeout.
 class BorrowedConnection final : public Connection {
  public:
   /// Throws Failure if `context` has failed before, or if its owner has commands in flight.
@@ -54,10 +53,19 @@ class BorrowedConnection final : public Connection {
   [[nodiscard]] milliseconds reply_timeout() const noexcept override { return least_timeout_; }
 
  private:
+  /// How long a reply may take if the owner has set no receive timeout. It is generous, because the
+  /// operation cannot be retried on another connection.
+  static constexpr milliseconds default_timeout{5000};
+  /// The deadline of a timed call shortens default_timeout, but not below this time.
+  static constexpr milliseconds default_least_timeout{1000};
+  /// The library cannot reconnect, so it sends keep-alives often enough for a proxy with a short
+  /// idle timeout.
+  static constexpr milliseconds keep_alive_every = timing::probe_interval;
+
   BorrowedConnection(redisContext& context, const Operation& operation,
                      system::Timeout owners_timeout)
-      : Connection(context, timeout_or(owners_timeout, Endpoint{}.retry_for)),
-        least_timeout_(timeout_or(owners_timeout, Endpoint{}.command_timeout)) {
+      : Connection(context, timeout_or(owners_timeout, default_timeout), keep_alive_every),
+        least_timeout_(timeout_or(owners_timeout, default_least_timeout)) {
     begin_operation(operation);
     // Usually only poll() blocks, so the socket needs no timeouts. But a write through OpenSSL
     // blocks until the socket has room, and on some systems so does send().

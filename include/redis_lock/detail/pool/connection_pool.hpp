@@ -14,6 +14,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/lock/transport.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/pool/connector.hpp>
 #include <redis_lock/detail/pool/idle_connections.hpp>
@@ -214,12 +215,11 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
   } catch (const std::exception&) {  // out of memory: the connection is closed
   }
 
-  /// A lock that the Client holds. Reservations are needed until the Hold is reset or destroyed.
-  using Hold = std::unique_ptr<ConnectionPool, void (*)(ConnectionPool*)>;
-  /// Counts one more held lock. Call it before the connection of the grant is given back.
-  [[nodiscard]] Hold count_held_lock() noexcept {
+  /// Counts one more held lock, until the result is reset or destroyed. Call it before the
+  /// connection of the grant is given back.
+  [[nodiscard]] Transport::Reservation count_held_lock() noexcept {
     reservations_.add_hold();
-    return {this, [](ConnectionPool* pool) { pool->end_hold(); }};
+    return {this, [](void* pool) { static_cast<ConnectionPool*>(pool)->end_hold(); }};
   }
   /// Makes `connection`, which the caller has taken or opened, the reserved one if the Client needs
   /// one and has none to that server. Returns whether it did. A caller that may wait must then give
