@@ -128,7 +128,9 @@ void acquire(ScriptedServer& server, std::string_view words, const Keys& keys,
     attempt([&] {
       BorrowedConnection connection{*context};
       Link link{connection};
-      const auto lease_end = AcquisitionDriver<FakeClock>{acquisition}(link);
+      const auto next_id = [&] { return std::string_view{id}; };
+      const auto lease_end =
+          AcquisitionDriver<FakeClock, decltype(next_id)>{acquisition, next_id}(link);
       over = true;
       if (!lease_end) return;
       check(FakeClock::time < *lease_end, "no lease is granted that is over");

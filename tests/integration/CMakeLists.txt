@@ -54,7 +54,7 @@ target_compile_definitions(redis_lock_integration_test PRIVATE
 if(WIN32)
   return()
 endif()
-# The tests of borrowed contexts once more, through a relay that splits every reply.
+# The tests of borrowed connections once more, through a relay that splits every reply.
 add_test(NAME integration.with_split_replies COMMAND redis_lock_integration_test --gtest_brief=1
   --gtest_filter=*BorrowedContext*:MisusedContext.*:Fencing.FenceHasNoExpiry*)
 add_test(NAME integration.with_split_replies_cxx20 COMMAND redis_lock_cxx20_test --gtest_brief=1

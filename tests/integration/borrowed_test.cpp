@@ -72,8 +72,8 @@ TEST_F(BorrowedContext, MarksItsIdsWithoutChangingTheirForm) {
   EXPECT_EQ(lock.owner(), "host") << "only 32 hexadecimal digits are hidden";
 }
 
-/// The server ends each BLPOP immediately, and always shows a new holder. A long BLPOP is recognised
-/// by the claim that follows it.
+/// The server ends each BLPOP immediately, and always shows a new holder. A long BLPOP is
+/// recognised by the claim that follows it.
 TEST(RepeatedBorrowedWait, BeginsWithALongBlpopOnlyAfterAFailedWaitOfItsThread) {
   std::atomic<bool> is_free_after_wait{false};
   std::atomic<bool> has_claimed{false};

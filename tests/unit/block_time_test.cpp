@@ -76,7 +76,7 @@ TEST_F(BlockTime, IsPassedToTheConnectionAsItsWait) {
   EXPECT_EQ(redis.exchanges[3].wait, 1300ms);
 }
 
-/// A waiter on a borrowed context. After one second, the lock passes to another client.
+/// A waiter on a borrowed connection. After one second, the lock passes to another client.
 class OvertakenWaiter : public OneWaiter {
  protected:
   OvertakenWaiter() {

@@ -75,7 +75,7 @@ void check_outcomes(const OneLock& one, const Spans& failovers) {
     if (!operation.returned) continue;
     if (operation.acquires() && operation.succeeded()) {
       ++report.figures["acquisitions"];
-      if (operation.form == "borrowed") ++report.figures["acquisitions over borrowed contexts"];
+      if (operation.form == "borrowed") ++report.figures["acquisitions over borrowed connections"];
       if (operation.permits == any_number) {
         ++report.figures["acquisitions of read locks"];
       } else if (operation.permits > 1) {
@@ -208,7 +208,7 @@ Time OneLock::expired_by(int process, Time sent, milliseconds lease) const {
 }
 
 bool OneLock::may_leave_key(const Operation& operation) const {
-  // A Client resends a failed release. Nothing is resent over a borrowed context.
+  // A Client resends a failed release. Nothing is resent over a borrowed connection.
   if (operation.failed() && operation.form == "borrowed") return true;
   return times.forgets.meets({operation.span.begin, operation.span.end + bounds.settle()});
 }

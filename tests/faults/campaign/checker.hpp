@@ -54,9 +54,10 @@ struct Bounds {
   milliseconds claim{4500};   ///< The lease with which Redis first grants the lock to a waiter.
   milliseconds discovery{0};  ///< The longest time that a Client needs to find its master.
   milliseconds loss_told_early{100};  ///< How long before the end of a lease its loss is reported.
-  /// The longest time limit with which a wait over a borrowed context blocks only once.
+  /// The longest time limit with which a wait over a borrowed connection blocks only once.
   milliseconds single_block{12'000};
-  /// How much of the holder's lease an overtaken wait over a borrowed context blocks for, at most.
+  /// How much of the holder's lease an overtaken wait over a borrowed connection blocks for, at
+  /// most.
   milliseconds lease_block{30'000};
   /// How long a reply may take without a fault. A waiter may hold the lock in Redis for this long
   /// before its call returns.

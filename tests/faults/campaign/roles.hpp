@@ -27,7 +27,7 @@ enum class Link {
   slow_proxy     ///< A proxy that delays each reply.
 };
 
-/// The source of a worker's connections. A worker with a borrowed context has only one thread.
+/// The source of a worker's connections. A worker with a borrowed connection has only one thread.
 enum class Access {
   client,
   borrowed,              ///< The worker's own hiredis context, without a timeout.
@@ -287,9 +287,10 @@ using Roles = std::vector<Role>;
   };
 }
 
-/// Returns the workers with borrowed contexts, and a worker with a Client that queues among them.
-/// A short timed wait may sleep until the holder's lease ends, and extend() may double that lease.
-/// So the leases are less than half of Bounds::patience, after which a waiter counts as stuck.
+/// Returns the workers with borrowed connections, and a worker with a Client that queues among
+/// them. A short timed wait may sleep until the holder's lease ends, and extend() may double that
+/// lease. So the leases are less than half of Bounds::patience, after which a waiter counts as
+/// stuck.
 [[nodiscard]] inline Roles borrowed_roles() {
   return {
       {.names = {"brief", "renewed"},

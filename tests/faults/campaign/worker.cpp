@@ -632,7 +632,7 @@ void run_borrowed(Common& common, UsageMeter& meter, const std::string& uri) {
   const auto endpoint = redis_lock::Endpoint::parse(uri);
   OwnContext context{endpoint, common.role.access == Access::borrowed_with_timeout};
   auto options = common.options();
-  // A borrowed context has no namespace, so the prefixes must include it.
+  // A borrowed connection has no namespace, so the prefixes must include it.
   for (auto* const prefix : {&options.key_prefix, &options.signal_prefix, &options.fence_prefix})
     *prefix = redis_lock::Client{endpoint}.key(*prefix);
   std::deque<Lock> locks;

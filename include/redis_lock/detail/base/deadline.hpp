@@ -95,8 +95,8 @@ class Grace {
   /// `timeout` begins the extra time, which lasts for `limit` at most. A `limit` of zero also
   /// ignores extra time that has already begun.
   ///
-  /// The connection may be dead. So half of the time until `retry_by`, such as the end of a holder's
-  /// lease, is saved for a new connection.
+  /// The connection may be dead. So half of the time until `retry_by`, such as the end of a
+  /// holder's lease, is saved for a new connection.
   [[nodiscard]] bool has_expired(Time timeout, Time now, milliseconds limit,
                                  Time retry_by = never) {
     if (limit == limit.zero()) return now >= timeout;

@@ -102,7 +102,7 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
   /// there is none.
   [[nodiscard]] State::LeasePtr unconfirmed_release() {
     for (std::size_t i = 0; auto* const state = state_at(i); ++i) {
-      if (auto lease = state->unconfirmed_release()) return lease;
+      if (auto lease = state->own_unconfirmed_release()) return lease;
     }
     return nullptr;
   }
@@ -140,7 +140,7 @@ class ReaderStates : public std::enable_shared_from_this<ReaderStates>, private 
                        writer_.local_state().pending_waits),
         writer_.entry_points().destroy};
     state->shared_lock_hooks.unconfirmed_release = [&writer = writer_] {
-      return writer.unconfirmed_release();
+      return writer.own_unconfirmed_release();
     };
     return state;
   }

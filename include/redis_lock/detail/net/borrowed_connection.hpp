@@ -103,7 +103,8 @@ class BorrowedConnection final : public Connection {
     }
   }
 
-  /// Returns a unique text for ECHO, which no reply to the owner of a borrowed context will equal.
+  /// Returns a unique text for ECHO, which no reply to the owner of a borrowed connection will
+  /// equal.
   [[nodiscard]] static std::string unique_echo_marker() {
     const auto ticks = static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count());
     return "redis_lock:" + std::to_string(mix_bits(ticks)) + std::to_string(mix_bits(~ticks));
@@ -139,7 +140,7 @@ class BorrowedConnection final : public Connection {
   /// to the library may then still be on its way, so the context becomes unusable.
   [[nodiscard]] Failure drain_after(const Reply& first, const std::string& marker,
                                     std::size_t count, ReplyWait& wait) {
-    const bool names_echo = first.is_error() && mentions_echo(first.text);
+    const bool names_echo = first.is_error() && contains_in_any_case(first.text, "echo");
     const bool may_refuse_echo =
         names_echo || (first.is_error() && classify_error(first.text) != ErrorClass::final);
     bool has_marker = false;
@@ -169,14 +170,6 @@ class BorrowedConnection final : public Connection {
     const auto found = text.find(scheme);
     if (found == text.npos) throw;
     throw failure.with_message(text.replace(found, scheme.size(), "redisInitiateSSL()"));
-  }
-
-  /// Returns whether the error message `text` contains "echo". The comparison ignores the case of
-  /// each letter.
-  [[nodiscard]] static bool mentions_echo(std::string_view text) {
-    constexpr std::string_view echo{"echo"};
-    const auto is_same = [](char one, char other) { return (one | ' ') == other; };
-    return std::search(text.begin(), text.end(), echo.begin(), echo.end(), is_same) != text.end();
   }
 
   /// How long a reply may take even if the operation's deadline is earlier.

@@ -174,7 +174,7 @@ using Context = std::unique_ptr<redisContext, ContextCloser>;
 template <class Call>
 void call_hiredis(redisContext& context, const Call& call) {
   const SigpipeBlock sigpipe;
-  // Do not hold off fork() for a borrowed context, which blocks inside OpenSSL until the server
+  // Do not hold off fork() for a borrowed connection, which blocks inside OpenSSL until the server
   // reads.
   std::optional<OpensslCall> no_fork;
   if ((context.flags & REDIS_BLOCK) == 0) no_fork.emplace();
@@ -240,7 +240,7 @@ inline void read_by_hiredis(redisContext& context) {
   if (::redisBufferRead(&context) != REDIS_OK) throw failure_of(context, errno);
 }
 
-/// Reads once from a borrowed context that uses TLS, without blocking. Returns whether any bytes
+/// Reads once from a borrowed connection that uses TLS, without blocking. Returns whether any bytes
 /// were read. Throws Failure.
 [[nodiscard]] inline bool try_read_borrowed_tls(redisContext& context) {
   const PthreadCancelGuard no_cancellation;
@@ -284,8 +284,8 @@ inline bool receive_some(redisContext& context) {
   return count > 0;
 }
 
-/// Shuts down a borrowed context that has pending replies, and puts it into hiredis's error state.
-/// Otherwise its owner would mistake a late reply for the reply to the next command.
+/// Shuts down a borrowed connection that has pending replies, and puts it into hiredis's error
+/// state. Otherwise its owner would mistake a late reply for the reply to the next command.
 inline void poison(redisContext& context) noexcept {
   const PthreadCancelGuard no_cancellation;
   if (!context.err) {
@@ -303,7 +303,8 @@ inline void poison(redisContext& context) noexcept {
   std::copy_n(context.errstr, sizeof reader.errstr, reader.errstr);
 }
 
-/// Returns the name of a borrowed context for error messages, with its server if hiredis knows it.
+/// Returns the name of a borrowed connection for error messages, with its server if hiredis knows
+/// it.
 [[nodiscard]] inline std::string text_of(const redisContext& context) {
   std::string text = "borrowed connection";
   if (context.unix_sock.path) return text + " to " + context.unix_sock.path;

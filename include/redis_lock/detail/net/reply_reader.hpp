@@ -125,7 +125,7 @@ struct ReplyBuilder {
 
 #ifdef REDIS_REPLY_PUSH
 /// Returns whether the next item in the read buffer is a RESP3 push message, perhaps a partly
-/// parsed one. Such messages belong to the owner of a borrowed context, who may use client-side
+/// parsed one. Such messages belong to the owner of a borrowed connection, who may use client-side
 /// caching.
 [[nodiscard]] inline bool is_at_push(const redisContext& context) {
   const auto& reader = *context.reader;
@@ -215,7 +215,7 @@ inline void shrink_buffer(redisReader& reader) {
 ///
 /// The parser of hiredis (redisReader) builds replies through callbacks. This function installs the
 /// library's callbacks only while it runs, and leaves no pointer to `incoming` as the parser's
-/// reply. So neither the owner of a borrowed context nor redisFree() can mistake a Reply for a
+/// reply. So neither the owner of a borrowed connection nor redisFree() can mistake a Reply for a
 /// redisReply.
 [[nodiscard]] inline bool take_reply(redisContext& context, IncomingReply& incoming) {
   auto& reader = *context.reader;
@@ -255,7 +255,7 @@ inline void shrink_buffer(redisReader& reader) {
   return context.reader->pos < context.reader->len && !is_at_push(context);
 }
 
-/// Returns whether the owner of a borrowed context has unsent commands or unread replies in its
+/// Returns whether the owner of a borrowed connection has unsent commands or unread replies in its
 /// buffers. The library would mistake those replies for its own.
 [[nodiscard]] inline bool has_owner_commands_in_flight(const redisContext& context) {
   const bool is_reading = context.reader->ridx >= 0 && !is_at_push(context);  // partly parsed

@@ -58,7 +58,7 @@ struct FlushTimes {
 /// therefore sent once more, which gives the attempt another round trip to arrive.
 ///
 /// An Acquisition and a QuorumLock may write a release among their own commands, for the sake of
-/// that order. If it gets no reply, it continues here. Only a borrowed context has no outbox.
+/// that order. If it gets no reply, it continues here. Only a borrowed connection has no outbox.
 ///
 /// Threads. Safe to share between threads.
 class ReleaseOutbox : Pinned {

@@ -256,7 +256,7 @@ template <class Link, class OnLost>
     reply = send_command(link, guarded);
   } catch (const Failure& failure) {
     if (is_kept) throw;
-    // On a borrowed context, an error such as BUSY arrives here, and the application may retry.
+    // On a borrowed connection, an error such as BUSY arrives here, and the application may retry.
     throw Failure{failure.code(), std::string(failure.what()) + "; the script may have run",
                   failure.may_succeed_later() ? Failure::Kind::temporary : Failure::Kind::final};
   }

@@ -28,14 +28,14 @@ class PreviousRelease {
   /// Returns true from set() until the first attempt has its replies.
   [[nodiscard]] bool is_pending() const noexcept { return release_.has_value(); }
 
-  /// Called before `attempt` is sent on a new connection. A resend in it may already have run on the
-  /// connection that has failed.
+  /// Called before `attempt` is sent on a new connection. A resend in it may already have run on
+  /// the connection that has failed.
   void on_new_connection(const AcquireAttempt& attempt) noexcept {
     if (attempt.release_to_resend) earlier_resend_may_have_freed_ = true;
   }
 
-  /// Handles the `replies` to `attempt`, whose outcome was `grant`. Returns whether the release must
-  /// be resent, and has then added it to `attempt`. That happens at most once.
+  /// Handles the `replies` to `attempt`, whose outcome was `grant`. Returns whether the release
+  /// must be resent, and has then added it to `attempt`. That happens at most once.
   [[nodiscard]] bool plan_resend(AcquireAttempt& attempt, const Replies& replies,
                                  AcquireAttempt::Grant grant) {
     const auto& freed = replies[attempt.release_reply_index];

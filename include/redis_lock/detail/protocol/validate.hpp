@@ -260,7 +260,7 @@ inline void validate_value_lock(const std::string& value, std::string_view prefi
 /// name or the options would be invalid for a Lock.
 [[nodiscard]] inline Options validated_for_shared(const std::string& name, Options options) {
   require_supported<LockClass::shared_lock>(options);
-  return validated(name, std::move(options), false);
+  return validated(name, std::move(options), /*is_borrowed=*/false);
 }
 
 /// Returns the options of a Semaphore, with their durations clamped. Throws std::invalid_argument
@@ -270,7 +270,7 @@ inline void validate_value_lock(const std::string& value, std::string_view prefi
                                                    Options options) {
   require(permits >= 1 && permits <= (std::size_t{1} << 31U), "permits must be from 1 to 2^31");
   require_supported<LockClass::semaphore>(options);
-  return validated(name, std::move(options), false);
+  return validated(name, std::move(options), /*is_borrowed=*/false);
 }
 
 /// Returns the options of a QuorumLock, with their durations clamped. Throws std::invalid_argument
@@ -279,7 +279,7 @@ inline void validate_value_lock(const std::string& value, std::string_view prefi
 [[nodiscard]] inline Options validated_for_quorum(const std::string& name, Options options) {
   // For no_expiry, validated() would advise to turn renewal off, which does not help here.
   if (options.expire == no_expiry) require_supported<LockClass::quorum_lock>(options);
-  options = validated(name, std::move(options), false);
+  options = validated(name, std::move(options), /*is_borrowed=*/false);
   require(options.expire >= std::chrono::milliseconds{10},
           "expire must be at least 10 ms on several nodes");
   require_supported<LockClass::quorum_lock>(options);

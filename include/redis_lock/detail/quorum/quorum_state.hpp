@@ -30,7 +30,7 @@ namespace redis_lock::detail {
 /// requests. This class passes the replies to both. It also schedules retries, extensions, the
 /// release, and the requests that add a missing node to a held lock.
 ///
-/// The driver reports replies and failures, calls advance(), and sends what take_request() returns
+/// The runner reports replies and failures, calls advance(), and sends what take_request() returns
 /// at the times of next_request_at().
 ///
 /// Not thread-safe: QuorumLease describes who may access it.
