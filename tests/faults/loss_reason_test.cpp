@@ -168,7 +168,7 @@ TEST_P(LossReasons, IsMaxHoldIfThatHasElapsed) {
 TEST_P(LossReasons, IsExpiredWithoutRenewal) {
   LockActor user{role, clients, name, reported(leased_for(500ms))};
   user.acquire();
-  expect_lost(user, LossReason::expired, "its lease ended");
+  expect_lost(user, LossReason::expired, "its lease ended, and auto_renewal is off (raise expire");
 }
 
 TEST_P(LossReasons, IsFoundByTheReleaseIfTheLockIsNotWatched) {
