@@ -107,7 +107,9 @@ class BorrowedConnection final : public Connection {
   /// equal.
   [[nodiscard]] static std::string unique_echo_marker() {
     const auto ticks = static_cast<std::uint64_t>(Time::clock::now().time_since_epoch().count());
-    return "redis_lock:" + std::to_string(mix_bits(ticks)) + std::to_string(mix_bits(~ticks));
+    std::string marker = "redis_lock:";
+    for (const auto bits : {ticks, ~ticks}) marker += std::to_string(mix_bits(bits));
+    return marker;
   }
 
   /// Sends `commands`, and makes sure that the next replies belong to them.

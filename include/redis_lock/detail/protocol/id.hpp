@@ -58,16 +58,18 @@ class IdSource {
 
   /// Returns a new id. Throws std::system_error if the system cannot provide random bits.
   [[nodiscard]] std::string next() const {
-    const auto random = system::random_bits();
+    auto [high, low] = system::random_bits();
     // Copies of a virtual machine may get the same random bits until their kernels reseed. They are
     // unlikely to read the same nanosecond too, so the time is mixed in.
     const auto time = std::chrono::steady_clock::now().time_since_epoch().count();
+    high ^= static_cast<std::uint64_t>(time);
     std::string id(prefix_.size() + 32, '0');
-    auto* digit = id.data() + prefix_.copy(id.data(), prefix_.size());
-    for (auto half : {random[0] ^ static_cast<std::uint64_t>(time), random[1]}) {
-      for (int i = 0; i < 16; ++i, half <<= 4) *digit++ = "0123456789abcdef"[half >> 60];
+    auto* const digits = id.data() + prefix_.copy(id.data(), prefix_.size());
+    for (int i = 0; i < 16; ++i, high <<= 4, low <<= 4) {
+      digits[i] = "0123456789abcdef"[high >> 60];
+      digits[i + 16] = "0123456789abcdef"[low >> 60];
     }
-    if (is_borrowed_) borrowed_mark.copy(digit - borrowed_mark.size(), borrowed_mark.size());
+    if (is_borrowed_) borrowed_mark.copy(digits + 32 - borrowed_mark.size(), borrowed_mark.size());
     return id;
   }
 
