@@ -1,3 +1,5 @@
+redis_lock_test(redis_lock_borrowed_retry_test FRAMEWORK gtest LABEL recipes SHARES 1 SOURCES borrowed_retry_test.cpp)
+
 # Runs the recipes of docs/, which are programs in examples/, while injecting faults. For each
 # safeguard of a recipe, a copy without that safeguard must damage the data. Otherwise the faults
 # would prove nothing.
