@@ -121,12 +121,11 @@ void contention(const redis_lock::Client& client, const std::string& name, Proof
   processes.push_back(process("poller", [&] {
     redis_lock::Lock lock{client, name};
     while (proof.inside == 0 && proof.counter < workers * turns) std::this_thread::sleep_for(1ms);
-    std::unique_lock turn{lock, std::try_to_lock};
-    while (!turn) {
+    std::unique_lock turn{lock, std::defer_lock};
+    while (!turn.try_lock()) {
       if (++proof.busy == 1)
         say("poller", "busy: does something else, and tries again every 50 ms");
       std::this_thread::sleep_for(50ms);
-      turn = std::unique_lock{lock, std::try_to_lock};
     }
     say("poller", "has the lock, after " + std::to_string(proof.busy) + " times busy");
     proof.critical_section(100ms);
