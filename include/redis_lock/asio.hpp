@@ -29,7 +29,8 @@
 /// | the lock is acquired | none | holds it |
 /// | the limit has passed | none | empty |
 /// | cancelled, or the lock object is destroyed | `asio::error::operation_aborted` | empty |
-/// | Redis is unreachable, or the lock uses a borrowed connection | what lock() throws | empty |
+/// | Redis is unreachable | what lock() throws | empty |
+/// | the lock uses a borrowed connection | std::invalid_argument | empty |
 ///
 /// **Cancelling** through the associated cancellation slot works until the handler runs. If the
 /// lock was already granted, it is released. If the execution context is destroyed, its waits are

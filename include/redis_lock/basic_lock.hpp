@@ -28,22 +28,26 @@ class WaitReceiver;
 /// std::scoped_lock and std::condition_variable_any work with it. `Backend` holds the lock on one
 /// server, or on a majority of several.
 ///
-/// **Several locks.** Use std::scoped_lock or MultiLock. If all arguments are locks of this
-/// library, std::scoped_lock acquires them as a MultiLock does, in the order of their names. With
-/// any other type among them, including a MultiLock or a derived class, it calls std::lock.
+/// **Several locks.** Use std::scoped_lock or MultiLock. The library specialises std::scoped_lock
+/// for two or more arguments, of which the first is one of its locks. If all arguments are locks of
+/// this library, std::scoped_lock acquires them as a MultiLock does, in the order of their names.
+/// With any other type among them, including a MultiLock or a derived class, it calls std::lock.
 /// **std::lock can starve** while others use the locks, because it waits in the queue of only one
 /// of them. A file that includes the header of a lock class must do so before it names the class in
-/// `std::scoped_lock<…>`.
+/// `std::scoped_lock<…>`, because a specialisation must be declared before its first use.
 ///
 /// With libc++, std::condition_variable_any ends the process if lock() throws after a wait, for
 /// example because Redis is unreachable. With libstdc++, wait() throws.
 ///
 /// **Threads.** Several threads may call any members concurrently. Threads that share one object
 /// queue for it in the process, in order of arrival, and only one of them at a time talks to Redis.
-/// Any thread may unlock. Do not destroy the object while a thread waits for it.
+/// Any thread may unlock. Do not destroy the object while a thread waits for it. A borrowed
+/// connection serves one call at a time, so a call such as owner() blocks for as long as another
+/// thread waits in Redis.
 ///
 /// **Blocking.** Members block for the network, unless their comment says "No I/O". The comments of
-/// Lock and QuorumLock explain what happens when Redis is unreachable.
+/// Lock and QuorumLock explain what happens when Redis is unreachable. The stated numbers of round
+/// trips assume an open connection, and a server that has cached the scripts.
 ///
 /// **Memory.** Members may also throw std::bad_alloc. unlock() instead reports that failure to
 /// Options::on_error as errc::connection_failed, if enough memory is left for the report.
@@ -59,7 +63,8 @@ class WaitReceiver;
 /// cannot acquire it again. docs/process.md has the details and the limits.
 ///
 /// **fork().** In the child the object starts free. Nothing that the child does with it affects
-/// what the parent holds.
+/// what the parent holds. Over the parent's borrowed connection, the child's calls to Redis throw
+/// errc::connection_failed.
 template <class Backend>
 class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
  public:
@@ -74,14 +79,18 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// A waiter blocks in BLPOP, while its Client probes the lock at least every 3 s on a second
   /// connection. Waiters normally get the lock in the order in which they reached Redis. For a
   /// QuorumLock, that is the order at the first node that replies. docs/delays.md lists the
-  /// exceptions.
+  /// exceptions. A waiter over a borrowed connection has no probes, and keeps the order only in
+  /// part: see docs/borrowed.md.
   ///
   /// Throws Error, with errc::no_thread if the background thread cannot be started. Throws
-  /// std::system_error with resource_deadlock_would_occur if this thread already holds the lock.
+  /// std::system_error with resource_deadlock_would_occur if this thread already holds the lock,
+  /// and has not lost it.
   void lock() REDIS_LOCK_ACQUIRE;
 
   /// Makes one attempt to acquire the lock, and does not wait for a holder. Returns true on
-  /// success. Returns false only if the lock is held, or another caller is acquiring it.
+  /// success. Returns false only if the lock is held, or another caller is acquiring or releasing
+  /// it. A lost lock counts as held for the other threads that share this object, until it is
+  /// unlocked.
   ///
   /// Takes one round trip, or two if the previous caller of this Client found the lock held and it
   /// is free now. A QuorumLock takes a few more if others try at the same time.
@@ -106,7 +115,11 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// late, because its last attempt runs at the deadline. If a wait ends with a grant more than a
   /// round trip plus 0.25 s after the deadline, the lock is released.
   ///
-  /// Throws Error. If Redis is unreachable, it throws not much later than the deadline.
+  /// Throws Error. If Redis is unreachable, it throws not much later than the deadline. Over a
+  /// borrowed connection, it can be late by the connection's timeout, or by 1 s if there is none.
+  ///
+  /// The server times the wait. If its clock falls behind by more than about half a second during
+  /// the wait, the call can throw errc::timed_out instead of returning false.
   template <class Clock, class Duration>
   [[nodiscard]] bool try_lock_until(const std::chrono::time_point<Clock, Duration>& deadline)
       REDIS_LOCK_TRY_ACQUIRE {
@@ -116,12 +129,14 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
 
   /// Releases the lock and wakes the first waiter, in one round trip. Never throws: errors go to
   /// Options::on_error (errc::not_owned, errc::lease_lost, or the errors of lock()). Whatever
-  /// happens, this object no longer holds the lock afterwards.
+  /// happens, this object no longer holds the lock afterwards. Options::min_hold, deferred_unlock
+  /// and local_handoffs change when the lock is released in Redis.
   ///
   /// If Redis is unreachable, the Client keeps trying in the background, and the lock becomes free
-  /// at the latest when its lease expires. A QuorumLock releases the key on an unreachable node
-  /// when that node is back, if a copy of the node's Client still exists. Otherwise the key expires
-  /// with the lease.
+  /// at the latest when its lease expires. Over a borrowed connection, nothing tries again, so the
+  /// lock stays taken until then. A QuorumLock releases the key on an unreachable node when that
+  /// node is back, if a copy of the node's Client still exists. Otherwise the key expires with the
+  /// lease.
   void unlock() noexcept REDIS_LOCK_RELEASE;
 
   /// Non-throwing overload: sets `error` to the code that lock() would throw, and clears it on
@@ -133,13 +148,14 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// held.
   [[nodiscard]] bool try_lock(std::error_code& error) noexcept REDIS_LOCK_TRY_ACQUIRE;
   /// Releases the lock like unlock(), but sets `error` instead of calling Options::on_error. Clears
-  /// `error` on success.
+  /// `error` on success. With Options::deferred_unlock, errors in the reply still go to on_error.
   void unlock(std::error_code& error) noexcept REDIS_LOCK_RELEASE;
 
 #ifdef __cpp_lib_jthread
   /// Acquires the lock like lock(), and returns true. If stop is requested first, returns false
   /// without acquiring the lock. With a borrowed connection, a stop request is noticed at the next
-  /// reply, which a working server sends within a second.
+  /// reply, which a working server sends within a second. If that reply grants the lock, the call
+  /// returns true.
   [[nodiscard]] bool lock(std::stop_token token) REDIS_LOCK_TRY_ACQUIRE {
     return acquire_unless_stopped("lock", detail::never, token);
   }
@@ -167,12 +183,16 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// already lost. Stop is requested before Options::on_lost is called, and without waiting for any
   /// running callback. If the lock is not held, the token is never stopped. No I/O. Throws Error
   /// with errc::no_thread if the background thread cannot be started.
+  ///
+  /// **Over a borrowed connection, the expiry of the lease does not stop the token.** Only a call
+  /// that detects the loss does, such as throw_if_lost(): see Options::on_lost.
   [[nodiscard]] std::stop_token lost_token() const;
 #endif
 
   /// Makes the lease expire Options::expire from now, in one round trip. Never re-creates a missing
-  /// key. If Redis is unreachable, retries stop when the lease expires. Throws Error with
-  /// errc::not_owned, errc::lease_lost, errc::not_expirable, or the errors of lock().
+  /// key. If Redis is unreachable, a Client stops retrying at the latest when the lease expires.
+  /// Throws Error with errc::not_owned, errc::lease_lost, errc::not_expirable, or the errors of
+  /// lock().
   void extend();
 
   /// Makes the lease expire `lease` from now, in one round trip. Renewals never shorten that lease:
@@ -190,7 +210,8 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
 
   /// Returns whether this object holds the lock and its lease has not expired. No I/O. If true, no
   /// other holder can acquire the lock before expires_at(). That time may already have passed when
-  /// you use the result.
+  /// you use the result. The promise assumes that Redis keeps the key: Options::on_lost says when a
+  /// deleted key is noticed.
   [[nodiscard]] bool owns_lock() const noexcept;
 
   /// Throws Error unless owns_lock() is true. The code is errc::lease_lost after a loss, with the
@@ -209,17 +230,18 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   [[nodiscard]] LossReason loss_reason() const noexcept;
 
   /// Returns the time at which owns_lock() becomes false unless the lease is extended. Until then
-  /// no other holder can have the lock. Returns time_point::max() if the lock has no expiry, and
-  /// time_point::min() if it is not held. Between a loss and unlock(), returns a time that is no
-  /// later than the discovery of that loss. No I/O.
+  /// no other holder can have the lock, unless Redis loses the key. Returns time_point::max() if
+  /// the lock has no expiry, and time_point::min() if it is not held. Between a loss and unlock(),
+  /// returns a time that is no later than the discovery of that loss. No I/O.
   ///
   /// The time is the end of the lease, counted from before the lease was requested, less 1 % and
   /// 2 ms. This margin covers client and server clocks that drift apart, or are slewed, by up to 1
   /// %. docs/safety.md explains how to keep the clocks within that limit.
   ///
-  /// If the background thread watches the lock (with auto_renewal, on_lost, on_event or
+  /// If a Client's background thread watches the lock (with auto_renewal, on_lost, on_event or
   /// lost_token()), the time is earlier by a tenth of the lease, at most 100 ms. A loss is then
-  /// reported at this time, before the lease expires in Redis.
+  /// reported at this time, before the lease expires in Redis. Nothing watches a lock over a
+  /// borrowed connection.
   [[nodiscard]] std::chrono::steady_clock::time_point expires_at() const noexcept;
 
   /// Returns whether anyone holds the lock, according to Redis. Takes one round trip. A QuorumLock
@@ -232,8 +254,8 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
 
   /// Frees the lock whoever holds it, and wakes a waiter, in one round trip. This is meant for
   /// operators: it breaks mutual exclusion, and the holder loses its lease. Returns whether the
-  /// lock was held. After a lost reply it retries, and may then return false although it freed the
-  /// lock. Throws Error.
+  /// lock was held. After a lost reply, a lock with a Client retries, and may then return false
+  /// although it freed the lock. Throws Error.
   ///
   /// A QuorumLock frees the lock on all nodes that reply, and returns whether any of them held it.
   /// It throws if no majority replies, but still frees the nodes that did.

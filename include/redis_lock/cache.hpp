@@ -53,8 +53,8 @@ struct CacheTerms {
   ///
   /// A caller tries only once to lock the value for the refresh. If that fails, for example because
   /// Redis refuses writes, the caller gets the old value, and Options::on_error receives
-  /// errc::refresh_failed. As in try_lock_for(0s), the attempt also fails if its reply takes longer
-  /// than both 500 ms and four times the slowest recent round trip.
+  /// errc::refresh_failed. As in try_lock_for(0s), the attempt also fails if its reply is slow: see
+  /// docs/errors.md, "Time limits".
   ///
   /// A refusal that may mean a failover, such as READONLY or NOREPLICAS, closes the connection, and
   /// the attempt is repeated once on a new one. While such refusals last, each call that finds a

@@ -30,7 +30,7 @@ struct Event {
     /// unlock() or ~Lock() released the lock, or handed it off (Options::local_handoffs)
     released,
     lost,            ///< the lock was lost while it was held: see LossReason
-    abandoned,       ///< unlock() could not reach Redis, so the lock may stay until it expires
+    abandoned,       ///< the release has failed, so the lock may stay until it expires
     renewal_failed,  ///< the background thread could not extend the lease, and will retry
   };
 
