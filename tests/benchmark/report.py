@@ -230,7 +230,8 @@ def readme_figures(results: Results) -> str:
     table: Table = [
         ["on a Unix socket", "redis_lock", "minimal hiredis lock that polls every 1 ms"],
         row("acquire and release a free lock", "cycle_us", "unix", "µs"),
-        row("longest wait of 8 contenders that hold it for 2 ms", "longest_wait_ms", "pause 0 ms", "ms"),
+        row("longest wait of 8 contenders that hold it for 2 ms, and lock again at once",
+            "longest_wait_ms", "pause 0 ms", "ms"),
     ]
     return markdown(table, results)
 
