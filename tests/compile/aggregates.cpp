@@ -20,6 +20,9 @@ using namespace redis_lock;
 [[maybe_unused]] const Endpoint over_tls{.host = "h", .tls = Tls{.insecure = true}};
 [[maybe_unused]] const Endpoint sentinels{.sentinel = Sentinel{.master_name = "m"}};
 [[maybe_unused]] const Endpoint cluster{.cluster = {{.host = "h", .port = 7000}, {.host = "i"}}};
+const Credentials credentials{.password = "p"};
+[[maybe_unused]] const Endpoint with_login{.username = credentials.username,
+                                           .password = credentials.password};
 [[maybe_unused]] const Event event{.name = "name"};
 [[maybe_unused]] const HeldLock held{.owner = "id"};
 [[maybe_unused]] const NodeStatus node{.works = false};
@@ -27,6 +30,7 @@ using namespace redis_lock;
 [[maybe_unused]] const Stats stats{.lost = 1};
 
 static_assert(std::is_aggregate_v<Options> && std::is_aggregate_v<Endpoint>);
+static_assert(CacheTerms{}.when_away == CacheTerms::WhenAway::fail);
 
 struct Name {  // a text of the program's own
   operator std::string() const { return "redis://h"; }

@@ -7,6 +7,7 @@ check_reference.py <folder of the tests> <tag file> <folder of Doxygen's XML>
 Programs rely on public names. One that goes away breaks a test, so each must be used by one. The tag file has what the
 reference can be linked to. The XML has all that Doxygen found in the public headers, each with its comment.
 """
+import functools
 import pathlib
 import re
 import sys
@@ -158,8 +159,52 @@ def last_word(name):
     return name.split("::")[-1]
 
 
-code = "".join(re.sub("//.*", "", path.read_text(encoding="utf-8")) for path in tests.rglob("*.[ch]pp"))
-used = set(re.findall(r"(?:::|\.|->|\b(?=REDIS_LOCK_|\w+\())(\w+)", code))
+def public_members():
+    """Yields the scope and the XML element of each public member."""
+    for file in xml_folder.glob("*.xml"):
+        for compound in xml.parse(file).getroot().iter("compounddef"):
+            for member in compound.findall(".//memberdef[@prot='public']"):
+                yield compound.findtext("compoundname"), member
+
+
+@functools.cache
+def used_fields(struct):
+    """Returns the members that the tests use on an object of this struct.
+
+    An object is recognised by its name: that of a variable or function which the same file or a public header declares
+    with the struct in its type, or that of an `auto` variable which is initialised from one of these.
+    """
+    mention = re.compile(rf"\b{struct}\b")
+    public = {struct} | {member.findtext("name") for _, member in members if mention.search(text_of(member, "type"))}
+    fields = set()
+    for source in test_sources:
+        objects = public | set(re.findall(rf"\b{struct}[>&*]* (\w+)", source))
+        for variable, value in re.findall(r"\bauto&? (\w+) [=:]\s+([\w:.]+)", source):
+            if objects.intersection(re.findall(r"\w+", value)[-1:]):
+                objects.add(variable)
+        access = r"(?:\(\)|\{\}|\[\w+\]|\.front\(\))?(?:\.|->|::)"
+        fields.update(re.findall(rf"\b(?:{'|'.join(objects)}){access}(\w+)", source))
+    return fields
+
+
+def is_tested(name):
+    """An enumerator counts only with its enumeration, and a field only with its struct. Other names count alone."""
+    scope, _, word = name.rpartition("::")
+    if kinds.get(scope) == "enum":
+        return re.search(rf"\b{last_word(scope)}::{word}\b", test_code) is not None
+    if kinds.get(name) == "variable" and scope != "redis_lock":
+        return word in used_fields(last_word(scope))
+    return word in used
+
+
+sources = {path: re.sub("//.*", "", path.read_text(encoding="utf-8")) for path in tests.rglob("*.[ch]pp")}
+code = "".join(sources.values())
+# signatures.cpp names every function, but only to pin its type.
+test_sources = [source for path, source in sources.items() if path != tests / "compile" / "signatures.cpp"]
+test_code = "".join(test_sources)
+used = set(re.findall(r"(?:::|\.|->|\b(?=REDIS_LOCK_|\w+\())(\w+)", test_code))
+members = list(public_members())
+kinds = {f"{scope}::{member.findtext('name')}": member.get("kind") for scope, member in members}
 linked = set(tagged())
 found = list(described())
 names = {name for name, _ in found}
@@ -167,7 +212,7 @@ ordinary = {name for name in names if last_word(name).isidentifier()}  # no oper
 
 complaints = [f"has no comment: {name}" for name, has in found if not has]
 complaints += [f"the reference cannot be linked to by: {name}" for name in sorted(names - linked)]
-complaints += [f"public, but in no test: {name}" for name in sorted(ordinary) if last_word(name) not in used]
+complaints += [f"public, but in no test: {name}" for name in sorted(ordinary) if not is_tested(name)]
 complaints += [f"other members than programs rely on: {one}" for one in aggregates() if one not in " ".join(AGGREGATES.split())]
 complaints += [f"in a test, but not in the reference: {name}"
                for name in sorted(set(re.findall(r"\bredis_lock::(?!detail\b)(operator[=!]=|\w+)", code)) - set(map(last_word, names)))]
