@@ -127,9 +127,12 @@ struct Endpoint {
   /// closed when their operation ends. With 0, each operation opens its own. By default there is no
   /// limit.
   ///
-  /// A connection that was idle for a minute is closed in any case, by the next operation or by the
-  /// background thread of the Client. Neither rule applies to the connection that is reserved for
-  /// renewals while the Client holds or waits for a lock.
+  /// A connection that was idle for a minute is closed by the background thread of the Client, or
+  /// at the end of an operation on another connection. Neither rule applies to the connection that
+  /// is reserved for renewals while the Client holds or waits for a lock.
+  ///
+  /// A Client that has not needed its thread, as with fixed leases and no long waits, reuses an
+  /// idle connection of any age: see docs/deploying.md, "Connections".
   std::size_t max_idle = std::numeric_limits<std::size_t>::max();
 
   /// Where the endpoint came from, such as the name of an environment variable. Errors about
