@@ -13,6 +13,7 @@
 #include <vector>
 
 #include <gtest/gtest.h>
+#include <hiredis/hiredis.h>
 
 #include <redis_lock/cache.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
@@ -51,12 +52,13 @@ std::vector<TableRow> read_options_table() {
   return rows;
 }
 
-/// Returns options that differ from the defaults, by the first cell of their row.
+/// Returns the options of each row, by its first cell.
 std::map<std::string, Options> options_by_row() {
   std::map<std::string, Options> all;
   auto& endless = all["expire of no_expiry, without renewal"];
   endless.expire = redis_lock::no_expiry;
   endless.auto_renewal = false;
+  all["auto_renewal on"].auto_renewal = true;
   all["auto_renewal off"].auto_renewal = false;
   all["min_hold"].min_hold = 1s;
   all["deferred_unlock"].deferred_unlock = true;
@@ -84,6 +86,10 @@ std::string refusal_by_class(const std::string& column, const Options& options) 
   const auto client = unconnected_client("a");
   if (column == "Lock") {
     const redis_lock::Lock lock{client, "n", options};
+  } else if (column == "borrowed Lock") {
+    redisContext context{};  // the constructor does no I/O
+    context.flags = REDIS_BLOCK;
+    const redis_lock::Lock lock{&context, "n", options};
   } else if (column == "MultiLock") {
     const redis_lock::MultiLock lock{client, {"m", "n", "o"}, options};
   } else if (column == "SharedLock") {
@@ -128,7 +134,10 @@ TEST(OptionsTable, MatchesWhatTheClassesAccept) {
 #ifndef __cpp_lib_jthread
       if (heading[column] == "Leader") continue;  // This standard library cannot have the class.
 #endif
-      const auto refusal = refusal_by_class(heading[column], options.at(row.front()));
+      auto sample = options.at(row.front());
+      if (heading[column] == "borrowed Lock" && row.front() != "auto_renewal on")
+        sample.auto_renewal = false;
+      const auto refusal = refusal_by_class(heading[column], sample);
       EXPECT_EQ(row[column], refusal.empty() ? "yes" : "no")
           << row.front() << ", " << heading[column];
       refusals.insert(refusal);
