@@ -174,8 +174,9 @@ class Error : public std::system_error {
   /// false for a mistake such as WRONGTYPE or NOPERM. A QuorumLock also gives false if most of its
   /// nodes reply OOM or MISCONF. Returns false for all other codes.
   ///
-  /// Limit the attempts, because a wrong address or certificate also gives connection_failed. If a
-  /// borrowed connection has failed, reconnect it first.
+  /// Limit the attempts, because a wrong address or certificate also gives connection_failed.
+  /// Reconnect a borrowed connection before each further attempt, even if it seems intact: after a
+  /// failover, it may lead to a replica.
   [[nodiscard]] bool is_retryable() const noexcept {
     switch (static_cast<errc>(code().value())) {
       case errc::server_error: return may_succeed_later_;
