@@ -128,8 +128,8 @@ struct Endpoint {
   /// limit.
   ///
   /// A connection that was idle for a minute is closed by the background thread of the Client, or
-  /// at the end of an operation on another connection. Neither rule applies to the connection that
-  /// is reserved for renewals while the Client holds or waits for a lock.
+  /// at the end of an operation on another connection. Neither that minute nor `max_idle` applies
+  /// to the connection that is reserved for renewals while the Client holds or waits for a lock.
   ///
   /// A Client that has not needed its thread, as with fixed leases and no long waits, reuses an
   /// idle connection of any age: see docs/deploying.md, "Connections".
