@@ -149,8 +149,13 @@ struct Endpoint {
   /// connect_timeout. If it throws, or if the server rejects the credentials, it is called again
   /// for up to `retry_for`. After that, the operation throws errc::authentication_failed.
   ///
-  /// If a call outlasts that wait or 5 s, a further call starts beside it, and the first result is
-  /// used. The delay doubles with each call that hangs, so give the function a timeout of its own.
+  /// A call is overdue once it has outlasted both `retry_for` and connect_timeout, or after 30 s at
+  /// the latest. A further call then starts beside it, and the first success is used. So a call
+  /// must not invalidate the result of an earlier one. A call can also outlast the Client, so the
+  /// function must own what it uses.
+  ///
+  /// Give the function a timeout of its own, because the delay doubles with each call that hangs.
+  /// If all calls hang for an hour, the next one can come up to an hour later.
   std::function<Credentials()> credentials{};
 
   /// Namespace that keeps the locks of this Client apart from those of other environments or

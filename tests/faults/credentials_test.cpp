@@ -48,10 +48,19 @@ class HungCredentials : public OnOwnServer {
   redis_lock::Endpoint endpoint = server.endpoint();
 };
 
-TEST_F(HungCredentials, AreCalledAgainHoweverLongTheCallerWouldWait) {
-  endpoint.connect_timeout = endpoint.retry_for = 1h;
+TEST_F(HungCredentials, AreCalledAgain) {
+  endpoint.connect_timeout = endpoint.retry_for = 500ms;
   calls->succeeding = 2;
-  EXPECT_TRUE(Lock(endpoint, name).try_lock_for(30s));
+  Lock lock{endpoint, name};
+  EXPECT_TRUE(eventually([&] { return !error_of([&] { lock.lock(); }); }));
+}
+
+TEST_F(HungCredentials, GetHalfAMinuteOfALongRetryTime) {
+  endpoint.retry_for = 1h;
+  const auto start = redis_lock::detail::Time::clock::now();
+  (void)loader->begin(endpoint);
+  EXPECT_THAT(loader->call_again_if_overdue(endpoint) - start,
+              ::testing::AllOf(::testing::Ge(30s), ::testing::Lt(1min)));
 }
 
 TEST_F(HungCredentials, AreStillUsedAfterFurtherCallsHaveFailed) {

@@ -18,7 +18,7 @@ namespace redis_lock::detail {
 class Failure : public std::runtime_error {
  public:
   /// The cause of a failure. It is determined where the Failure is made, so that no decision
-  /// depends on the message. The kinds from `transient` on are all transient.
+  /// depends on the message. An operation is retried after `transient` and all later kinds.
   enum class Kind {
     final,
     temporary,         // not retried, although its cause may end: see may_succeed_later()

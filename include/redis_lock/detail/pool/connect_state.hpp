@@ -19,6 +19,7 @@
 #include <redis_lock/detail/pool/socket_connector.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/endpoint.hpp>
+#include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
 
@@ -112,17 +113,16 @@ class AuthLoader : public std::enable_shared_from_this<AuthLoader>, private Pinn
     };
     BackgroundTask::start(call, work, endpoint.tls.has_value());
     running_ = task;
-    // A retry_for above the default must not postpone the second call until the leases have ended.
-    patience_ =
-        is_first ? std::min(auth_load_timeout(endpoint), Endpoint{}.retry_for) : 2 * patience_;
+    // A retry_for of hours must not let one hung call disable the Client for that long.
+    patience_ = is_first ? std::min(auth_load_timeout(endpoint), Options{}.expire) : 2 * patience_;
   } catch (const Failure&) {  // no thread could be started
   }
 
-  /// Ends the running task with the outcome of `call`, which was started for `its_task`. Only the
-  /// first call of a task can make it fail, because that call may still succeed after the others.
+  /// Ends `its_task` with the outcome of `call`, unless another call has ended it. The failure of a
+  /// further call is ignored, because the first call is still running, and may succeed.
   void on_call_ended(AuthLoadTask& call, const AuthLoadTask& its_task, bool is_first) {
     std::unique_lock guard{mutex_};
-    if (!running_ || (!call.has_succeeded() && running_.get() != &its_task)) return;
+    if (running_.get() != &its_task) return;
     if (!call.has_succeeded() && !is_first) {
       patience_ /= 2;
       return;

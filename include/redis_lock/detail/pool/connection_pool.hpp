@@ -303,8 +303,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     if (connection.denial() == Denial::none) return false;
     return connection.denial() == Denial::login || auth_loader_.is_replaced(connection.user());
   }
-  /// Records the Denial that `error` shows. It also counts against the idle connections that would
-  /// each cost an operation the same error, except for a reserved connection that is needed.
+  /// Records the Denial that `error` shows. Idle connections with the same login would each fail
+  /// one operation, so they get the Denial too. A reserved connection that is needed does not.
   bool do_on_error_reply(Connection& connection, const Reply& error) override {
     const auto denial = denial_of(error);
     const auto& endpoint = topology_.endpoint();

@@ -77,7 +77,7 @@ class OperationRunner final : private Redirector {
         } catch (const Failure& failure) {
           if (connection) pool_.report_failure(*connection, failure);
           // A caller in a tight loop would fail many times before even a fast credentials function
-          // has named the next user. So the function gets the shortest pause of a reconnect.
+          // has named the next user. So wait a few milliseconds for the function.
           if (connection && connection->may_new_login_help())
             connector_->auth_loader().await_running_task(Backoff{}.next());
           reserved_may_lead_to_old_master =

@@ -298,7 +298,7 @@ class PendingConnection : Pinned {
   void continue_loading_auth() {
     if (!auth_load_) return begin_setup();
     if (!auth_load_->has_ended()) {
-      // After a pause of the process, the step is late although no call hangs.
+      // A step that is late starts no further call, because the process may only have been paused.
       const bool is_late = Time::clock::now() >= step_deadline_;
       auth_overdue_at_ =
           is_late ? never : shared_state_.server_auth->call_again_if_overdue(endpoint_);

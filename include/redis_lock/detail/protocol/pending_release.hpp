@@ -201,7 +201,7 @@ class PendingRelease : Pinned {
   /// the id then holds nothing, either the first release has run, or the attempt is delayed and may
   /// still run. So the release is sent once more, and only the second such reply counts.
   ///
-  /// `may_new_login_help` is true if an error in `reply` may not occur on a later connection.
+  /// `may_new_login_help` is true if a new connection might avoid the error in `reply`.
   [[nodiscard]] Outcome on_reply(const Reply& reply, bool is_repeated,
                                  bool may_new_login_help = false) noexcept {
     try {
@@ -223,8 +223,8 @@ class PendingRelease : Pinned {
   }
 
   /// Called if the release got a final error, or if the server has not replied within the retry
-  /// time of an operation. In the second case, and after an error that time or a new login may
-  /// end, the release is still resent. The base version does nothing.
+  /// time of an operation. In the second case, the release is still resent. So it is after a
+  /// temporary error, and if a new login may help. The base version does nothing.
   virtual void on_failure(const Failure&) noexcept {}
 
   /// The time from which a transient failure is reported. `never` if no report is wanted, or if one
