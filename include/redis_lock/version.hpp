@@ -6,7 +6,7 @@
 /// Increases with incompatible changes.
 #define REDIS_LOCK_VERSION_MAJOR 1
 /// Increases with new features.
-#define REDIS_LOCK_VERSION_MINOR 3
+#define REDIS_LOCK_VERSION_MINOR 4
 /// Increases with bug fixes.
 #define REDIS_LOCK_VERSION_PATCH 0
 
