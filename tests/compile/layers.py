@@ -11,6 +11,8 @@ values = ["endpoint", "error", "event", "node_status", "options", "reply", "stat
 root = pathlib.Path(sys.argv[1])
 ground = "redis_lock/detail/base/system"  # the headers that may deal with the operating system
 of_system = re.compile(r"#include <(?!hiredis/|openssl/).+\.h>|#.*\b(_WIN32|__linux__|__unix__|__APPLE__|__\w+BSD__)\b")
+# Headers of the low layers that only a Client needs. No layer below pool/ may include them.
+of_client = ["job_set", "loop", "probe_schedule"]
 
 
 def layer(header):
@@ -25,6 +27,8 @@ def includes(header):
 
 
 def may_include(header: str, other: str) -> bool:
+    if pathlib.Path(other).stem in of_client and pathlib.Path(header).stem not in of_client:
+        return layer(header) >= layers.index("pool")
     if layer(header) != -1:
         return "/impl/" in header or layer(other) <= layer(header)
     # Every layer may include a header of values, which must therefore bring in no higher layer.
