@@ -47,7 +47,8 @@ inline void run_job(redisContext* context, const redis_lock::Endpoint& server,
       if (attempt > 1) {
         redisReconnect(context);  // even if context->err is not set
         set_up(context, server);
-        lock.reset(lock.id());  // frees the lock only if an earlier attempt has left it taken
+        // Frees the lock only if an earlier attempt has left it taken.
+        if (!lock.id().empty()) lock.reset(lock.id());
         unlock_error.reset();
       }
       {
