@@ -235,8 +235,8 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// returns a time that is no later than the discovery of that loss. No I/O.
   ///
   /// The time is the end of the lease, counted from before the lease was requested, less 1 % and
-  /// 2 ms. This margin covers client and server clocks that drift apart, or are slewed, by up to 1
-  /// %. docs/safety.md explains how to keep the clocks within that limit.
+  /// 2 ms. This margin covers client and server clocks that drift apart, or are slewed, by up to
+  /// 1 %. docs/safety.md explains how to keep the clocks within that limit.
   ///
   /// If a Client's background thread watches the lock (with auto_renewal, on_lost, on_event or
   /// lost_token()), the time is earlier by a tenth of the lease, at most 100 ms. A loss is then

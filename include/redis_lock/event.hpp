@@ -13,7 +13,7 @@ namespace redis_lock {
 /// Reason why a lock was lost, as far as its holder can know.
 enum class LossReason {
   none,         ///< the lock was not lost
-  unreachable,  ///< the lease expired because Redis was unreachable or refused the renewals
+  unreachable,  ///< the lease expired because automatic renewals got no reply or were refused
   taken,        ///< the key holds the id of another holder
   gone,         ///< the key was deleted, evicted, or lost with the data of a server
   max_hold,     ///< the lease expired after the lock was held for longer than Options::max_hold

@@ -18,7 +18,8 @@ namespace redis_lock::detail {
 class Failure : public std::runtime_error {
  public:
   /// The cause of a failure. It is determined where the Failure is made, so that no decision
-  /// depends on the message. An operation is retried after `transient` and all later kinds.
+  /// depends on the message. An operation is retried if the kind is `transient` or is listed below
+  /// it.
   enum class Kind {
     final,
     temporary,         // not retried, although its cause may end: see may_succeed_later()

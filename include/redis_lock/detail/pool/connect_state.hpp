@@ -19,7 +19,6 @@
 #include <redis_lock/detail/pool/socket_connector.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/endpoint.hpp>
-#include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
 
@@ -114,7 +113,9 @@ class AuthLoader : public std::enable_shared_from_this<AuthLoader>, private Pinn
     BackgroundTask::start(call, work, endpoint.tls.has_value());
     running_ = task;
     // A retry_for of hours must not let one hung call disable the Client for that long.
-    patience_ = is_first ? std::min(auth_load_timeout(endpoint), Options{}.expire) : 2 * patience_;
+    constexpr milliseconds max_first_patience{30'000};
+    patience_ =
+        is_first ? std::min(auth_load_timeout(endpoint), max_first_patience) : 2 * patience_;
   } catch (const Failure&) {  // no thread could be started
   }
 

@@ -304,7 +304,8 @@ class ConnectionPool final : public ConnectionOwner, private Pinned {
     return connection.denial() == Denial::login || auth_loader_.is_replaced(connection.user());
   }
   /// Records the Denial that `error` shows. Idle connections with the same login would each fail
-  /// one operation, so they get the Denial too. A reserved connection that is needed does not.
+  /// one operation, so they get the Denial too. The reserved connection is exempt while the Client
+  /// needs it.
   bool do_on_error_reply(Connection& connection, const Reply& error) override {
     const auto denial = denial_of(error);
     const auto& endpoint = topology_.endpoint();

@@ -223,8 +223,8 @@ class PendingRelease : Pinned {
   }
 
   /// Called if the release got a final error, or if the server has not replied within the retry
-  /// time of an operation. In the second case, the release is still resent. So it is after a
-  /// temporary error, and if a new login may help. The base version does nothing.
+  /// time of an operation. In the second case, the release is still resent. It is also resent after
+  /// a temporary error, and if a new login may help. The base version does nothing.
   virtual void on_failure(const Failure&) noexcept {}
 
   /// The time from which a transient failure is reported. `never` if no report is wanted, or if one

@@ -34,8 +34,8 @@ class PreviousRelease {
     if (attempt.release_to_resend) earlier_resend_may_have_freed_ = true;
   }
 
-  /// Handles the `replies` to `attempt`, whose outcome was `grant`. Returns whether the release
-  /// must be resent, and has then added it to `attempt`. That happens at most once.
+  /// Handles the `replies` to `attempt`, whose outcome was `grant`. If the release must be resent,
+  /// adds it to `attempt` and returns true. That happens at most once.
   [[nodiscard]] bool plan_resend(AcquireAttempt& attempt, const Replies& replies,
                                  AcquireAttempt::Grant grant) {
     const auto& freed = replies[attempt.release_reply_index];
