@@ -246,6 +246,8 @@ TEST_F(ReservedConnection, IsTheOneThatTheHolderIsUsing) {
   balancer.deliver_held();
   write.get();
   EXPECT_THROW((void)other.try_lock_for(10ms), Error) << "it must not get the holder's connection";
+  // The release of that attempt uses the reserved connection, and nothing reports its return.
+  std::this_thread::sleep_for(300ms);
   EXPECT_NO_THROW(held.extend());
   balancer.lead_to(server.endpoint());
   balancer.drop_connections();
