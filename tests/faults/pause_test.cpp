@@ -96,10 +96,11 @@ TEST_F(PausedProcess, ReplacesADeadConnectionToAQuorumNodeBeforeItsLeaseEnds) {
   const RedisServer second;
   Shared<std::atomic<bool>> has_lock;
   Child child{[&] {
-    redis_lock::QuorumLock lock{{proxy.uri("command_timeout=3s"), second.uri("command_timeout=3s"),
-                                 "unix:///nonexistent/socket?command_timeout=3s"},
-                                "job",
-                                renewed_for(12s)};
+    const std::string timeouts = "connect_timeout=3s&command_timeout=3s";
+    redis_lock::QuorumLock lock{
+        {proxy.uri(timeouts), second.uri(timeouts), "unix:///nonexistent/socket?" + timeouts},
+        "job",
+        renewed_for(12s)};
     lock.lock();
     const auto first_end = lock.expires_at();
     *has_lock = true;
