@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of the preset "windows" on wine, except those in left_out.txt. Passes its arguments
-# to ctest. keeper.py runs alongside, and starts the servers for the tests.
+# to ctest. keeper.py runs alongside, and starts the servers for the tests. The README's first program
+# comes first.
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."
@@ -17,6 +18,7 @@ keeper=$!
 trap 'wineserver --kill || true; kill "$keeper"' EXIT
 read -r REDIS_LOCK_TEST_KEEPER <&3
 export REDIS_LOCK_TEST_KEEPER
+tests/windows/first_program.sh
 # One wine server handles all tests, and a short lease may expire while that server is busy with
 # another test. So a failed test is repeated once.
 ctest --preset windows --repeat until-pass:2 "$@"
