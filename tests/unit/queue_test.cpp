@@ -20,7 +20,7 @@ class SimulatedQueue : public ::testing::Test {
         const bool has_single_turns = scenario >= Scenario::standbys;
         const auto reserve = has_single_turns ? 24h : scenario == Scenario::healthy ? 1min : 10min;
         const auto figures = queue.run(6 * queue.round() + reserve);
-        EXPECT_TRUE(!has_single_turns || figures.unserved_workers == 0) << "seed " << seed;
+        EXPECT_TRUE(!has_single_turns || figures.fewest_turns > 0) << "seed " << seed;
         EXPECT_GT(figures.turns, 1U) << "seed " << seed;
         unsignalled_releases += figures.unsignalled_releases;
       } catch (const Simulation::Failed& failure) {
@@ -61,7 +61,21 @@ TEST_F(SimulatedQueue, ContinuesInTimeAfterACrashInABurstOfJobs) {
 TEST_F(SimulatedQueue, ServesALoopOfTimedWaitsThatAreLittleLongerThanARound) {
   std::vector<WorkerPlan> plans(7, {WorkerPlan::Kind::client, 2s, 30s});
   plans.push_back({WorkerPlan::Kind::borrowed, 2s, 30s, 15s});
-  EXPECT_EQ(QueueSimulation{plans}.run(1min).unserved_workers, 0U);
+  EXPECT_GT(QueueSimulation{plans}.run(1min).fewest_turns, 0U);
+}
+
+/// The leases are shorter than the time limit, and the limit is about as long as a round.
+TEST_F(SimulatedQueue, SharesTheTurnsAmongLoopsOfShortTimedWaits) {
+  constexpr auto borrowed = WorkerPlan::Kind::borrowed;
+  for (const auto& plans : {std::vector(6, WorkerPlan{borrowed, 2400ms, 5s, 10s}),
+                            std::vector(12, WorkerPlan{borrowed, 1200ms, 5s, 12s}),
+                            std::vector(6, WorkerPlan{borrowed, 1400ms, 3s, 6s})}) {
+    for (const auto seed : Simulation::seeds(3)) {
+      const auto figures = QueueSimulation{plans, seed, 33}.run(20min);
+      EXPECT_GE(figures.fewest_turns, figures.turns / plans.size() / 3)
+          << "limit " << plans.front().timeout->count() << " ms, seed " << seed;
+    }
+  }
 }
 
 }  // namespace
