@@ -4,6 +4,7 @@
 #include <string_view>
 
 #include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/pool/auth_loader.hpp>
 #include <redis_lock/detail/pool/handshake.hpp>
 #include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
