@@ -188,15 +188,40 @@ TEST_P(FailedSnapshotOfOneServer, LeavesNothingToReleaseAfterARefusedAttempt) {
 }
 #endif
 
-/// While a server cannot save its data, it also refuses the PING with which some connections begin.
-TEST(UnsavingServer, IsStillReadOnANewConnection) {
-  const FakeServer server{FakeServer::each_command([](const Command& command) -> std::string {
-    if (command.front() == "PING") return "-MISCONF Redis is configured to save RDB snapshots\r\n";
+/// Returns the error of a read on a connection whose initial PING gets the error `refusal`.
+std::error_code error_after_refused_ping(const std::string& refusal) {
+  const FakeServer server{FakeServer::each_command([&](const Command& command) -> std::string {
+    if (command.front() == "PING") return '-' + refusal + "\r\n";
     return command.front() == "GET" ? bulk("holder") : "+OK\r\n";
   })};
   auto endpoint = server.endpoint();
   endpoint.credentials = [] { return redis_lock::Credentials{"app", "secret"}; };
-  EXPECT_EQ((Lock{endpoint, "job"}.owner()), "holder");
+  return error_of([&] { EXPECT_EQ((Lock{endpoint, "job"}.owner()), "holder"); });
+}
+
+/// While a server cannot save its data, it also refuses the PING with which some connections begin.
+TEST(UnsavingServer, IsStillReadOnANewConnection) {
+  EXPECT_FALSE(error_after_refused_ping("MISCONF Redis is configured to save RDB snapshots"));
+}
+
+TEST(ServerWithoutPing, IsRecognisedByTheWholeWord) {
+  for (const char* text : {"ERR unknown command `ping`", "ERR Ping is off", "ERR skipping PING"})
+    EXPECT_FALSE(error_after_refused_ping(text)) << text;
+  for (const char* text : {"ERR the server is stopping", "ERR pinging failed", "FATAL no ping"})
+    EXPECT_EQ(error_after_refused_ping(text), errc::server_error) << text;
+}
+
+TEST(ServerWithoutPing, IsUsedAgainAfterATimeout) {
+  std::atomic<bool> is_frozen{true};
+  const FakeServer server{FakeServer::each_command([&](const Command& command) -> std::string {
+    if (is_frozen) return "";
+    return command.front() == "PING" ? "-ERR unknown command 'PING'\r\n" : bulk("holder");
+  })};
+  Lock lock{server.uri("command_timeout=100"), "job"};
+  const auto read = [&] { return error_of([&] { return lock.owner(); }); };
+  ASSERT_EQ(read(), errc::timed_out);
+  is_frozen = false;
+  EXPECT_TRUE(eventually([&] { return !read(); }));
 }
 
 /// It knows EVALSHA, and says of each script that it does not have it.
