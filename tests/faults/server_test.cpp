@@ -246,6 +246,26 @@ TEST(ServerWithoutEval, IsReportedByAQuorumLock) {
   EXPECT_THAT(message_of<Error>([&] { lock.lock(); }), HasSubstr("need atomic Lua scripts"));
 }
 
+/// A server whose math.min() and math.max() do not convert strings, as in Lua 5.4.
+using ServerWithNewerLua = OnEachRole;
+INSTANTIATE_TEST_SUITE_P(, ServerWithNewerLua, ValuesIn(single_server_roles), by_role);
+
+TEST_P(ServerWithNewerLua, RenewsAndHandsOver) {
+  Proxies proxies{servers};
+  proxies.first().precede_scripts_with(
+      "local math = {floor = math.floor, "
+      "min = function(a, b) return b < a and b or a end, "
+      "max = function(a, b) return a < b and b or a end} ");
+  const auto clients = proxies.clients();
+  LockActor holder{role, clients, name, renewed_for(3s)};
+  holder.acquire();
+  LockActor waiter{role == Role::reader ? Role::writer : role, clients, name, leased_for(60s)};
+  auto turn = waiter.start_try_for(patience);
+  EXPECT_TRUE(renews(clients.front()));
+  EXPECT_FALSE(holder.release());
+  EXPECT_TRUE(turn.get());
+}
+
 TEST(ClusterBehindOneAddress, RefusesANameWithoutATagAfterOneWithATag) {
   const FakeServer proxy{FakeServer::each_command([](const Command& command) -> std::string {
     if (command.front() == "SET") return "+OK\r\n";

@@ -122,6 +122,9 @@ class Proxy : public Service {
   /// While on, answers BLPOP as a server before Redis 6 does: only whole seconds are timeouts.
   void reject_fractional_timeouts(bool on = true) { set(old_server_, on); }
 
+  /// Puts `lua` before each further script that is sent as text.
+  void precede_scripts_with(const std::string& lua) { set(script_prologue_, lua); }
+
   /// Client connections open now.
   [[nodiscard]] std::size_t open() const {
     const std::lock_guard lock{mutex_};
@@ -275,7 +278,7 @@ class Proxy : public Service {
 
   void forward_requests(Link& link) {
     while (!link.closing) {
-      const auto command = take_command(link.requests);
+      auto command = take_command(link.requests);
       if (!command) return;
       auto name = command->front();
       std::transform(name.begin(), name.end(), name.begin(),
@@ -302,6 +305,7 @@ class Proxy : public Service {
                  command->back().find_first_not_of("0123456789") != std::string::npos) {
         pending.own_reply = "-ERR timeout is not an integer or out of range\r\n";
       } else {
+        if (name == "EVAL") command->at(1).insert(0, script_prologue_);
         link.to_server += encode(*command);
       }
       link.pending.push_back(std::move(pending));
@@ -374,6 +378,7 @@ class Proxy : public Service {
   std::string late_;  // the name of the commands that come late
   std::chrono::milliseconds late_by_{0};
   std::chrono::milliseconds delay_{0};
+  std::string script_prologue_;
   bool refusing_ = false, paused_ = false, old_server_ = false;
 };
 
