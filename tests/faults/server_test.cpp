@@ -236,6 +236,55 @@ TEST(ServerWithoutEval, IsReportedByTheFirstLock) {
   EXPECT_EQ(acquired(other).error, errc::server_error);
 }
 
+TEST(NewBorrowedLock, DoesNotRepeatTheCheckForScripts) {
+  const RedisServer server;
+  Redis{server.endpoint()}.command("SET", "lock:held", "other");
+  const Proxy addresses[]{Proxy{server.endpoint()}, Proxy{server.endpoint()}};
+  in_threads(1, [&](int) {  // a thread that knows no server yet
+    for (int i = 0; i < 10; ++i) {
+      for (const auto& proxy : addresses) {
+        const auto context = connect_hiredis(proxy.endpoint());
+        Lock{context.get(), std::to_string(i)}.lock();
+        EXPECT_FALSE((Lock{context.get(), "held"}.try_lock()));
+      }
+    }
+  });
+  for (const auto& proxy : addresses)
+    EXPECT_EQ(proxy.seen("EVALSHA"), 11) << "one check, and ten releases";
+}
+
+TEST(NewBorrowedLock, ChecksForScriptsAtAnotherAddressAndAfterAnError) {
+  const RedisServer usual, without_eval{any_transport, {"--rename-command", "EVAL", ""}};
+  Proxy proxy{usual.endpoint()};
+  const auto error_at = [](const redis_lock::Endpoint& address, const char* name) {
+    return error_of([&] { Lock{connect_hiredis(address).get(), name}.lock(); });
+  };
+  in_threads(1, [&](int) {  // a thread that knows no server yet
+    EXPECT_FALSE(error_at(proxy.endpoint(), "job"));
+    EXPECT_EQ(error_at(without_eval.endpoint(), "job"), errc::server_error);
+    proxy.lead_to(without_eval.endpoint());
+    EXPECT_FALSE(error_at(proxy.endpoint(), "stays taken"));
+    EXPECT_EQ(error_at(proxy.endpoint(), "job"), errc::server_error);
+  });
+  EXPECT_FALSE(Redis{without_eval.endpoint()}.exists("lock:job"));
+}
+
+TEST(NewBorrowedLock, UsesFractionalTimeoutsAfterAnUpgradeOfTheServer) {
+  const RedisServer server;
+  Redis{server.endpoint()}.command("SET", "lock:held", "other");
+  Proxy proxy{server.endpoint()};
+  const auto context = connect_hiredis(proxy.endpoint());
+  const auto is_fractional = [](const Command& command) {
+    return command.front() == "BLPOP" && command.back().find('.') != std::string::npos;
+  };
+  for (const bool is_old : {true, false}) {
+    proxy.reject_fractional_timeouts(is_old);
+    proxy.forget_commands();
+    EXPECT_FALSE((Lock{context.get(), "held"}.try_lock_for(700ms)));
+    EXPECT_THAT(proxy.commands(), ::testing::Contains(::testing::Truly(is_fractional)));
+  }
+}
+
 TEST(ServerWithoutEval, IsReportedByAQuorumLock) {
   std::deque<RedisServer> servers;
   std::vector<Client> nodes;
