@@ -11,15 +11,11 @@
 #include <functional>
 #include <future>
 
-#ifdef REDIS_LOCK_WITH_REDMUTEX
-#include <sw/redis++/patterns/redlock.h>
-#include <sw/redis++/redis++.h>
-#include <sw/redis++/version.h>
-#endif
 #include <redis_lock/lock.hpp>
 
 #include "baseline.hpp"
 #include "measure.hpp"
+#include "red_mutex.hpp"
 #include "support/no_lock_analysis.hpp"
 
 namespace {
@@ -68,18 +64,6 @@ Candidate polling(const Endpoint& endpoint, std::chrono::milliseconds interval) 
 }
 
 #ifdef REDIS_LOCK_WITH_REDMUTEX
-std::shared_ptr<sw::redis::Redis> connect_redis_plus_plus(const Endpoint& endpoint) {
-  sw::redis::ConnectionOptions options;
-  if (endpoint.unix_socket.empty()) {
-    options.host = endpoint.host;
-    options.port = endpoint.port;
-  } else {
-    options.type = sw::redis::ConnectionType::UNIX;
-    options.path = endpoint.unix_socket;
-  }
-  return std::make_shared<sw::redis::Redis>(options);
-}
-
 /// RedMutex::lock() sleeps for a random 0 to 5 ms before each attempt, including the first.
 Candidate red_mutex(const Endpoint& endpoint) {
   return {"RedMutex", [=] {

@@ -98,6 +98,19 @@ def contended_table(with_red_mutex: bool) -> Table:
     ]
 
 
+def requests_table(with_red_mutex: bool) -> Table:
+    locks = [("redis_lock with a `Client`", "redis_lock"), ("redis_lock over your own hiredis connection", "borrowed")]
+    if with_red_mutex:
+        locks.append(("`RedMutex`", "RedMutex"))
+    requests = [("A new `Lock` and name for each request", "request_over_floor"),
+                ("A failing `try_lock()`", "failed_try_over_floor")]
+    return [
+        ["what is measured", "lock", "Unix socket: time ratio", "TCP: time ratio"],
+        *([request if index == 0 else "", title, *((figure, f"{name}, {transport}") for transport in TRANSPORTS)]
+          for request, figure in requests for index, (title, name) in enumerate(locks)),
+    ]
+
+
 def operations_table() -> Table:
     def row(title: str, baseline: str, figure: str, unit: str = "time ratio") -> list[Cell]:
         return [title, baseline, unit, *((figure, transport) for transport in TRANSPORTS)]
@@ -181,6 +194,7 @@ def all_tables(with_red_mutex: bool) -> dict[str, Table]:
     return {
         "uncontended": uncontended_table(with_red_mutex),
         "contended": contended_table(with_red_mutex),
+        "requests": requests_table(with_red_mutex),
         "operations": operations_table(),
         "queues": queue_table(),
         "transfers": transfers_table(),
