@@ -235,7 +235,8 @@ TEST_F(MisusedContext, InsideMultiIsRefusedAndNothingRuns) {
 }
 
 TEST_F(MisusedContext, WithRepliesUnderWayTakesNothing) {
-  for (const std::string reply : {"SET x 1", "PING", "INCR y", "GET nothing", "NO-SUCH-COMMAND"}) {
+  for (const std::string reply :
+       {"SET x 1", "PING", "INCR y", "ECHO redis_lock:1", "GET nothing", "NO-SUCH-COMMAND"}) {
     for (int count = 1; count <= 5; ++count) {
       const bool is_held = count % 2 == 0;
       if (is_held) held_by_somebody();
