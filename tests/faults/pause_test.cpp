@@ -1,8 +1,11 @@
-// A process that is paused beyond its timeouts, while Redis replies in time.
+// A process or a thread that is paused beyond its timeouts, while Redis replies in time.
+
+#include <poll.h>
+#include <pthread.h>
 
 #include <csignal>
 
-#include "faults.hpp"
+#include "role_fault.hpp"
 #include "support/await_sleep.hpp"
 
 namespace redis_lock_test {
@@ -137,6 +140,48 @@ TEST_F(PausedProcess, WaitsForTheThreadThatPreparesItsConnection) {
   std::this_thread::sleep_for(3 * timeout);
   child.resume();
   EXPECT_EQ(end_of(child), exit_with(0));
+}
+
+/// Pauses one thread by keeping it inside a signal handler, while the other threads keep running.
+class PausedThread : public OnOwnServer {
+ protected:
+  ~PausedThread() override { std::signal(SIGUSR1, previous_handler_); }
+
+  static void pause(std::thread& thread) {
+    ::pthread_kill(thread.native_handle(), SIGUSR1);
+    EXPECT_TRUE(eventually([] { return is_paused_.load(); }));
+  }
+  static void resume() { is_paused_ = false; }
+
+ private:
+  static void sleep_until_resumed(int /*signal*/) {
+    is_paused_ = true;
+    while (is_paused_) ::poll(nullptr, 0, 1);
+  }
+
+  static inline std::atomic<bool> is_paused_{false};
+  void (*const previous_handler_)(int) = std::signal(SIGUSR1, sleep_until_resumed);
+};
+
+TEST_F(PausedThread, DoesNotInheritALeaseThatWasLostAfterTheHandoff) {
+  const auto options = with(&Options::local_handoffs, 1U, renewed_for(renewable_lease));
+  // If the machine stalls, too little of the lease is left for a hand-off. Such a round is repeated.
+  EXPECT_TRUE(eventually([&] {
+    Lock lock{servers.clients().front(), name, options};
+    lock.lock();
+    const auto lost_id = lock.id();
+    auto next = start_and_await_sleep([&] {
+      const std::lock_guard guard{lock};
+      EXPECT_NE(lock.id(), lost_id) << "lock() has returned without a key in Redis";
+    });
+    pause(next);
+    lock.unlock();
+    const bool was_handed_off = redis.integer("DEL", key) == 1;
+    std::this_thread::sleep_for(renewable_lease);  // outlasts the last successful renewal
+    resume();
+    next.join();
+    return was_handed_off;
+  }));
 }
 
 }  // namespace

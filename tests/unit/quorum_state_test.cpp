@@ -44,6 +44,24 @@ TEST(MajorityRules, GrantTheLockOnlyForAMajorityOfCertainLeases) {
   EXPECT_EQ(rule.held_until(), start + 2968ms);
 }
 
+/// The key of an abandoned id is being released, so a rival can get that node at any time.
+TEST(MajorityRules, DoNotCountTheLateGrantOfAnAbandonedId) {
+  const Time start{1s};
+  const NodeRequest abandoned{NodeRequest::Kind::set, "id-1", start, 3s};
+  const NodeRequest current{NodeRequest::Kind::set, "id-2", start, 3s};
+  redis_lock::detail::MajorityRule rule{3};
+  rule.on_sent(0, current);
+  EXPECT_TRUE(rule.on_reply(0, current, true, start));
+  rule.on_sent(1, abandoned);
+  rule.key(1).forget();
+  rule.on_sent(1, current);
+
+  EXPECT_FALSE(rule.on_reply(1, abandoned, true, start));
+  EXPECT_FALSE(rule.try_acquire(start));
+  EXPECT_TRUE(rule.on_reply(1, current, true, start));
+  EXPECT_TRUE(rule.try_acquire(start));
+}
+
 /// A lock for which three nodes were just asked.
 class ThreeNodes : public ::testing::Test {
  protected:
