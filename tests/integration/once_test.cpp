@@ -129,6 +129,18 @@ TEST_F(CallOnce, FunctionMayAskWhetherItStillHasTheLock) {
   EXPECT_FALSE(redis.exists(marker));
 }
 
+TEST_F(CallOnce, EachRunGetsAHigherFencingToken) {
+  std::uint64_t previous = 0;
+  const auto job = [&](Lock& lock) {
+    EXPECT_GT(lock.fencing_token(), previous);
+    previous = lock.fencing_token();
+  };
+  for (int run = 0; run < 3; ++run) {
+    EXPECT_TRUE(call_once(client, name, 1h, job, with(&Options::fencing, true)));
+    redis.command("DEL", marker);  // ends the period
+  }
+}
+
 TEST_F(CallOnce, InsideItselfIsADeadlock) {
   const auto again = [&] { call(); };
   EXPECT_EQ(error_of([&] { return call_once(client, name, 60s, again); }),

@@ -181,6 +181,16 @@ TEST_P(Sharing, AShortLeaseDoesNotShortenThatOfAnotherHolder) {
   EXPECT_FALSE(patient.release());
 }
 
+TEST_P(Sharing, AReleaseWithinMinHoldDoesNotShortenTheLeaseOfAnotherHolder) {
+  auto patient = sharer(leased_for(1h));
+  auto hasty = sharer(with(&Options::min_hold, 5min, leased_for(10min)));
+  patient.acquire();
+  hasty.acquire();
+  EXPECT_FALSE(hasty.release());
+  EXPECT_EQ(holders(), 2) << "the patient holder, and the placeholder of the hasty one";
+  EXPECT_GT(time_left(), 50min);
+}
+
 TEST_P(Sharing, LeasesEndByTheServersClock) {
   Proxy proxy{redis_lock::Endpoint::parse(test_uri())};
   const Client seen{proxy.uri()};

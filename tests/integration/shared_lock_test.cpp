@@ -21,6 +21,19 @@ class SharedLocking : public OnSharedTypes {
   SharedLock lock{client, name}, other{client, name};
 };
 
+TEST_F(SharedLocking, ReadersAndWritersExcludeEachOtherInANamespace) {
+  auto endpoint = redis_lock::Endpoint::parse(test_uri());
+  endpoint.key_namespace = "app";
+  const Client in_namespace{endpoint};
+  SharedLock reader{in_namespace, name}, writer{in_namespace, name};
+  {
+    const std::shared_lock reading{reader};
+    ASSERT_FALSE(writer.try_lock());
+  }
+  const std::lock_guard writing{writer};
+  EXPECT_FALSE(reader.try_lock_shared());
+}
+
 TEST_F(SharedLocking, UnlockWithoutHoldingIsNotOwned) {
   std::vector<std::error_code> reported;
   Options options;
