@@ -37,6 +37,18 @@ TEST_F(DeferredUnlock, IsFinishedByTheDestructorOfTheClient) {
   EXPECT_EQ(reports, 1);
 }
 
+TEST_F(DeferredUnlock, ReportsAnExpiredLeaseAlthoughRedisStillHasTheKey) {
+  Lock lock{client, name, deferred(leased_for(expiring_lease))};
+  lock.lock();
+  redis.command("SET", key, lock.id(), "PX", 600'000);  // as if the server's clock were slow
+  ASSERT_TRUE(eventually([&] { return !lock.owns_lock(); }));
+  std::error_code error;
+  lock.unlock(error);
+  EXPECT_EQ(error, errc::lease_lost);
+  EXPECT_EQ(client.stats().lost, 1U);
+  EXPECT_EQ(client.stats().released, 0U);
+}
+
 TEST_F(DeferredUnlock, IsNotLostWhenTheProcessExits) {
   Child child{[this] {
     auto* const lock = new Lock{test_uri(), name, deferred()};

@@ -57,6 +57,20 @@ TEST_F(LockTaking, CountsTheLeaseFromBeforeItsCommand) {
   expect_lease(60s, [&] { lock.extend(); });
 }
 
+TEST_F(LockTaking, ExpiresEarlyEnoughToReportALossIfItIsWatched) {
+  const auto reporting = with(
+      &Options::on_lost, [](std::error_code) {}, leased_for(10min));
+  const auto owned_for = certain(10min) - 100ms;
+  for (const auto& options : {renewed_for(10min), reporting}) {
+    Lock lock{client, name, options};
+    const auto before = steady_clock::now();
+    lock.lock();
+    const auto expires_at = lock.expires_at();
+    EXPECT_GE(expires_at, before + owned_for - clock_error);
+    EXPECT_LE(expires_at, steady_clock::now() + owned_for);
+  }
+}
+
 TEST_F(LockTaking, IsRenewedHoweverLongItsTimesAre) {
   auto endpoint = redis_lock::Endpoint::parse(test_uri());
   endpoint.connect_timeout = endpoint.command_timeout = endpoint.retry_for = milliseconds::max();
