@@ -7,6 +7,9 @@
 #include <future>
 #include <thread>
 
+#include <redis_lock/detail/protocol/probe.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
+
 #include "integration/async.hpp"
 #include "role_fault.hpp"
 #include "support/resp.hpp"
@@ -144,6 +147,56 @@ TEST_F(FiftyPausedWaiters, ArePurgedForACallerThatRepeatsShortWaits) {
   while (!is_acquired && steady_clock::now() < deadline) is_acquired = lock.try_lock_for(90ms);
   EXPECT_TRUE(is_acquired);
   EXPECT_EQ(servers.sum("blocked_clients"), 0);
+}
+
+/// A purge that reaches Redis after the lease for which it was planned may have changed.
+class LatePurge : public OnOwnServer {
+ protected:
+  /// Gives `holder` the lock for `lease`, and runs a purge that was planned for the id "paused".
+  /// Returns whether the purge has pushed signals, which would reorder the queue.
+  [[nodiscard]] bool wakes_waiters_of(const std::string& holder, milliseconds lease) {
+    redis_lock::detail::Commands purge;
+    redis_lock::detail::add_purge(purge, {key, servers.signal()}, "600000", "paused");
+    std::string bytes{purge.bytes()};
+    redis.command("SCRIPT", "LOAD", redis_lock::detail::probe_script.text);
+    redis.command("MULTI");  // so that the lease cannot expire while the test stalls
+    redis.command("SET", key, holder, "PX", std::to_string(lease.count()));
+    while (const auto command = take_command(bytes)) redis.send(*command);
+    redis.command("EXEC");
+    return redis.integer("DEL", servers.signal()) == 1;
+  }
+};
+
+TEST_F(LatePurge, KeepsTheOrderOfTheQueueUnlessTheSameClaimIsStillExpiring) {
+  constexpr auto expiring = redis_lock::detail::timing::purge_window;
+  EXPECT_TRUE(wakes_waiters_of("paused", expiring));
+  EXPECT_FALSE(wakes_waiters_of("next", expiring)) << "the lock has another holder";
+  EXPECT_FALSE(wakes_waiters_of("paused", 1min)) << "the waiter has extended its claim";
+}
+
+using AwaitedLock = OnOwnServer;
+
+TEST_F(AwaitedLock, IsNotProbedWheneverAnotherLockExpires) {
+  servers.block();
+  Proxy proxy{server.endpoint()};
+  const Client client{proxy.uri("command_timeout=20s")};
+  Lock awaited{client, name};
+  const Stopwatch watch;
+  const auto receiver = redis_lock_test::begin(awaited);
+  ASSERT_TRUE(servers.are_waiting(1));
+  proxy.forget_commands();
+
+  for (int i = 0; i < 10; ++i) {
+    const auto other = "other" + std::to_string(i);
+    redis.command("SET", "lock:" + other, "crashed", "PX", 50);
+    ASSERT_TRUE(Lock(client, other).try_lock_for(patience));
+  }
+
+  const auto sent = proxy.commands();
+  const auto probes = std::count_if(sent.begin(), sent.end(), [&](const Command& command) {
+    return command.front() == "EVALSHA" && command.at(3) == key;
+  });
+  EXPECT_LE(probes, watch.elapsed() / 2s) << "a routine probe is due about every 3 s";
 }
 
 TEST(LocalHandoff, NeedsAThirdOfTheLease) {
