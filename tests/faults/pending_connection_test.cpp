@@ -1,5 +1,5 @@
-// Many waits that connect at the same time, waits that end while connecting, and timed calls that
-// get no reply.
+// Many waits that connect at the same time, waits that end while connecting, ASK targets that
+// refuse a connection, and timed calls that get no reply.
 
 #include <deque>
 
@@ -103,6 +103,48 @@ TEST_F(WaitCancelledOnTheWay, ReleasesAGrantByAnotherServerOfTheCluster) {
   Lock lock{Client{cluster_at(moving, server.endpoint())}, "{b}", leased_for(60s)};
   cancel_at("SET", lock);
   EXPECT_TRUE(went_back("{b}"));
+}
+
+/// A cluster whose only master redirects every command with ASK, as if the slot were half moved.
+class AskTarget : public ::testing::Test {
+ protected:
+  /// Returns a lock whose commands are redirected to `target`. Each connection begins with AUTH.
+  [[nodiscard]] Lock lock_at(const FakeServer& target, milliseconds retry_for) {
+    master_port_ = master_.endpoint().port;
+    target_port_ = target.endpoint().port;
+    auto endpoint = cluster_at(master_, {});
+    endpoint.password = "secret";
+    endpoint.retry_for = retry_for;
+    return Lock{Client{endpoint}, "{b}", leased_for(60s)};
+  }
+  [[nodiscard]] std::string target_address() const {
+    return "127.0.0.1:" + std::to_string(target_port_);
+  }
+
+  /// How often the library has tried to acquire the lock at the master.
+  std::atomic<int> attempts{0};
+
+ private:
+  std::atomic<int> master_port_{0}, target_port_{0};
+  const FakeServer master_{FakeServer::each_command([this](const Command& command) {
+    if (command.front() == "AUTH") return std::string{"+OK\r\n"};
+    if (command.front() == "CLUSTER") return "*1\r\n" + slots_at(master_port_);
+    if (command.front() == "SET") ++attempts;
+    return "-ASK 3300 " + target_address() + "\r\n";
+  })};
+};
+
+TEST_F(AskTarget, ThatIsUnreachableIsNamedInTheError) {
+  const FakeServer disconnecting{[](std::string&) { return std::nullopt; }};
+  auto lock = lock_at(disconnecting, 0ms);
+  EXPECT_THAT(message_of([&] { lock.lock(); }), HasSubstr(target_address()));
+}
+
+TEST_F(AskTarget, ThatRefusesThePasswordFailsTheCallWithoutRetries) {
+  const FakeServer refusing{FakeServer::always("-WRONGPASS invalid username-password pair\r\n")};
+  auto lock = lock_at(refusing, soon);
+  EXPECT_EQ(error_of([&] { lock.lock(); }), errc::authentication_failed);
+  EXPECT_EQ(attempts, 1);
 }
 
 /// A server that freezes.
