@@ -32,7 +32,8 @@ TEST_F(ProcessExit, ReportsTheLossOfAStaticLock) {
     static const Client client{server.uri()};
     static auto options = leased_for(60s);
     options.on_error = [&](const Error& error) {
-      *reported = error.code() == errc::lease_lost && std::string(error.what()).find("lost") != 0;
+      *reported = error.code() == errc::lease_lost &&
+                  std::string(error.what()).find("lost") != std::string::npos;
     };
     static Lock lock{client, name, options};
     lock.lock();
