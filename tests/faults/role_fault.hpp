@@ -60,7 +60,7 @@ inline const auto by_role = [](const ::testing::TestParamInfo<Role>& test) {
   return name_of(test.param);
 };
 
-/// A server of the test's own for a Lock, which does harm to it.
+/// A server for a Lock. No other test uses the server, so the test may pause or reconfigure it.
 class OnOwnServer : public OnRoleServers {
  protected:
   OnOwnServer() : OnRoleServers(Role::lock) {}
