@@ -10,7 +10,7 @@
 #include <fstream>
 #include <sstream>
 
-#include "integration/integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 

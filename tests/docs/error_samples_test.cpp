@@ -9,7 +9,7 @@
 #include <set>
 #include <stdexcept>
 
-#include "integration/integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

@@ -4,7 +4,7 @@
 
 #include <redis_lock/detail/base/ownership.hpp>
 
-#include "integration/integration.hpp"
+#include "support/integration.hpp"
 #include "support/shared_memory.hpp"
 
 namespace redis_lock_test {

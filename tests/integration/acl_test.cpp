@@ -4,7 +4,7 @@
 #include <fstream>
 #include <sstream>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 #include "support/least_rights.hpp"
 #include "support/quorum.hpp"
 

@@ -2,7 +2,7 @@
 
 #include <redis_lock/async.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 

@@ -13,7 +13,7 @@
 
 #include <redis_lock/boost_asio.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

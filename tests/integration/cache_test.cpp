@@ -6,7 +6,7 @@
 #include <redis_lock/detail/client/shared_value.hpp>
 #include <redis_lock/detail/impl/value_lock.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

@@ -4,7 +4,7 @@
 #include <deque>
 #include <set>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

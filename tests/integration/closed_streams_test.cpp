@@ -4,7 +4,7 @@
 #include <redis_lock/async.hpp>
 #include <redis_lock/detail/base/system.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

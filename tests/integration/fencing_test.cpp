@@ -1,6 +1,6 @@
 // What keeps late writers out: fencing tokens and guarded writes.
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

@@ -1,6 +1,6 @@
 #include <redis_lock/detail/client/keyspace.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

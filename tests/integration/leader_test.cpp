@@ -6,7 +6,7 @@
 #include <stdexcept>
 #include <stop_token>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 #include "support/proxy.hpp"
 
 namespace redis_lock_test {

@@ -4,7 +4,7 @@
 #include <stdexcept>
 #include <string_view>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

@@ -3,7 +3,7 @@
 #include <limits>
 #include <stdexcept>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

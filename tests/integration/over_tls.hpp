@@ -2,8 +2,8 @@
 
 #include <openssl/err.h>
 
-#include "integration.hpp"
 #include "support/certificates.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 

@@ -3,8 +3,8 @@
 
 #include <stdexcept>
 
-#include "integration.hpp"
 #include "support/await_sleep.hpp"
+#include "support/integration.hpp"
 #include "support/quorum.hpp"
 
 namespace redis_lock_test {

@@ -2,7 +2,7 @@
 
 #include <map>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 #include "support/role_servers.hpp"
 
 namespace redis_lock_test {

@@ -5,7 +5,7 @@
 
 #include <redis_lock/testing.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 #include "support/quorum.hpp"
 
 namespace redis_lock_test {

@@ -2,7 +2,7 @@
 
 #include <cstdlib>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 #include "support/shared_keys.hpp"
 
 namespace redis_lock_test {

@@ -7,7 +7,7 @@
 
 #include <redis_lock/detail/net/borrowed_connection.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace {
 

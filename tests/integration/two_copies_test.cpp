@@ -6,8 +6,8 @@
 #include <array>
 #include <stdexcept>
 
-#include "integration.hpp"
 #include "second_copy.hpp"
+#include "support/integration.hpp"
 #include "support/shared_keys.hpp"
 
 namespace redis_lock_test {

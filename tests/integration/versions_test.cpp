@@ -1,6 +1,6 @@
 #include <redis_lock/detail/base/version_check.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

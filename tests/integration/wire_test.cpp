@@ -4,7 +4,7 @@
 #include <redis_lock/detail/pool/connector.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
 
-#include "integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

@@ -6,7 +6,7 @@
 #include <list>
 #include <map>
 
-#include "integration/integration.hpp"
+#include "support/integration.hpp"
 
 namespace redis_lock_test {
 namespace {

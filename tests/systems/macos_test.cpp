@@ -10,7 +10,7 @@
 #include <pthread.h>
 #include <sys/socket.h>
 
-#include "integration/integration.hpp"
+#include "support/integration.hpp"
 #include "support/quorum.hpp"
 
 /// The number of times that this thread has called send().

@@ -24,17 +24,17 @@
 
 #include <redis_lock/redis_lock.hpp>
 
-#include "support/child.hpp"
-#include "support/eventually.hpp"
-#include "support/fake_server.hpp"
-#include "support/in_background.hpp"
-#include "support/no_lock_analysis.hpp"
-#include "support/proxy.hpp"
-#include "support/redis.hpp"
-#include "support/redis_server.hpp"
-#include "support/splitting_relay.hpp"
-#include "support/sync_log.hpp"
-#include "support/unique_name.hpp"
+#include "child.hpp"
+#include "eventually.hpp"
+#include "fake_server.hpp"
+#include "in_background.hpp"
+#include "no_lock_analysis.hpp"
+#include "proxy.hpp"
+#include "redis.hpp"
+#include "redis_server.hpp"
+#include "splitting_relay.hpp"
+#include "sync_log.hpp"
+#include "unique_name.hpp"
 
 namespace redis_lock_test {
 
