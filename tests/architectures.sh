@@ -17,7 +17,7 @@ needed_packages=(cmake ninja-build redis-server qemu-user)
 libraries=(libhiredis-dev libhiredis0.14 libgtest-dev libgmock-dev)
 examples=(scoped timed)
 
-source tests/support/install_missing.sh
+source tests/support/common.sh
 source tests/support/unpack_debian.sh
 
 # Builds the unit tests and the examples. The compiler must accept every public member without a warning.

@@ -11,7 +11,7 @@ set -euo pipefail
 
 cd "$(dirname "$0")/.."
 version=14  # Debian 12
-source tests/support/install_missing.sh
+source tests/support/common.sh
 install_missing clang-format clang-tidy libhiredis-dev libasio-dev
 
 # of_version <program>: prints the command that runs the expected version of the program.

@@ -17,7 +17,7 @@ build=build/gcc
 libraries=(libc6 libgcc-s1 libatomic1 libcap2 libgcrypt20 libgpg-error0 libjemalloc2 liblz4-1 liblzf1
   liblzma5 libstdc++6 libsystemd0 libzstd1)
 
-source tests/support/install_missing.sh
+source tests/support/common.sh
 source tests/support/unpack_debian.sh
 
 # wrap <folder> <name>: writes a script that runs an unpacked program with its unpacked libraries.

@@ -26,7 +26,7 @@ packages=(g++ cmake ninja-build pkg-config libhiredis-dev libgtest-dev libgmock-
 examples=(scoped timed errors quorum)
 # The indexes of a snapshot mirror may have expired.
 apt_get=(apt-get -q -o Acquire::Check-Valid-Until=false)
-source tests/support/install_missing.sh
+source tests/support/common.sh
 source tests/support/unpack_debian.sh
 install_missing debootstrap patchelf
 

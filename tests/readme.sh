@@ -8,7 +8,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-source tests/support/install_missing.sh
+source tests/support/common.sh
 source tests/support/unpack_debian.sh
 system=$PWD/build/readme
 

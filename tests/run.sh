@@ -14,7 +14,7 @@ cd "$(dirname "$0")/.."
 all_stages=(valkey pairwise tsan asan clang gcc)
 # These stages repeat tests of the others in another environment, and run only if they are named.
 longer_stages=(slow valgrind windows systems asio)
-source tests/support/install_missing.sh
+source tests/support/common.sh
 source tests/support/unpack_debian.sh
 # The packages that most stages need in addition to test_packages.
 tool_packages=(

@@ -16,7 +16,7 @@ if [[ ${1:-} == --all ]]; then
   parts=(0 1)
 fi
 build=${1:-build/gcc}
-source tests/support/install_missing.sh
+source tests/support/common.sh
 
 logs=$build/valgrind
 

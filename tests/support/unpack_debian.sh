@@ -14,7 +14,7 @@ debian_mirror() {
 }
 
 # make_system <suite> <folder> [<command>...]: makes a minimal Debian in which no package starts a service. The command
-# runs debootstrap. Needs install_missing.sh, too.
+# runs debootstrap. Needs common.sh, too.
 make_system() {
   local suite=$1 system=$2 mirror
   shift 2

@@ -16,7 +16,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/../../.."
-source tests/support/install_missing.sh
+source tests/support/common.sh
 
 install_missing "${test_packages[@]}" iproute2
 build_with_gcc redis_lock_campaign

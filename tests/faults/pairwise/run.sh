@@ -6,7 +6,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/../../.."
-source tests/support/install_missing.sh
+source tests/support/common.sh
 
 install_missing "${test_packages[@]}" clang libclang-rt-dev lld libasio-dev iproute2 python3
 build_with_gcc redis_lock_trial
