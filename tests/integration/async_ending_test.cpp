@@ -3,8 +3,8 @@
 
 #include <tuple>
 
-#include "integration/async.hpp"
-#include "role_fault.hpp"
+#include "async.hpp"
+#include "faults/role_fault.hpp"
 
 namespace redis_lock_test {
 namespace {
