@@ -39,8 +39,8 @@ TEST_F(Waiting, WithoutExpirySendsNoPx) {
 }
 
 TEST_F(Waiting, CountsTheLeaseFromBeforeTheWrite) {
-  redis.there = 100ms;
-  redis.back = 200ms;
+  redis.request_delay = 100ms;
+  redis.reply_delay = 200ms;
   redis.hold_for(4000ms);
   EXPECT_EQ(ms(acquire(30s)), 300 + 3300 + 30'000);  // after the first attempt and one BLPOP
   EXPECT_EQ(now(), 4200);
@@ -65,9 +65,9 @@ TEST_F(Waiting, ContinuesWhenSomebodyElseWasFaster) {
 
 TEST_F(Waiting, ContinuesWhenTheServerUnblocksIt) {
   redis.hold("somebody", 30s);
-  redis.instead = [&](const Exchange& exchange) -> std::optional<Replies> {
+  redis.reply_override = [&](const Exchange& exchange) -> std::optional<Replies> {
     if (!exchange.waits()) return {};
-    redis.instead = nullptr;
+    redis.reply_override = nullptr;
     return Replies{error("UNBLOCKED client unblocked via CLIENT UNBLOCK"), nil(), integer(30'000)};
   };
   redis.in(50ms, [&] { redis.free(); });
@@ -77,7 +77,7 @@ TEST_F(Waiting, ContinuesWhenTheServerUnblocksIt) {
 
 TEST_F(Waiting, PausesWhileTheClusterMovesTheKeys) {
   redis.hold("somebody", 30s);
-  redis.instead = [](const Exchange& exchange) -> std::optional<Replies> {
+  redis.reply_override = [](const Exchange& exchange) -> std::optional<Replies> {
     if (!exchange.waits()) return {};
     return Replies{error("ASK 1 host:1"), nil(), integer(9000)};
   };
@@ -90,8 +90,8 @@ TEST_F(Waiting, PausesWhileTheClusterMovesTheKeys) {
 }
 
 TEST_F(LateGrant, IsFreedByTheReleaseScript) {
-  redis.there = 2s;  // so the server's lease begins when that of the waiter is long over
-  redis.in(1s, [&] { redis.there = 0ms; });
+  redis.request_delay = 2s;  // so the server's lease begins when that of the waiter is long over
+  redis.in(1s, [&] { redis.request_delay = 0ms; });
   ASSERT_TRUE(acquire(900ms));
   EXPECT_THAT(redis.exchanges.at(1).commands,
               ElementsAre(Command{"EVALSHA", std::string(release_script.digest), "2", "lock:n",
@@ -122,10 +122,10 @@ TEST_F(LateGrant, ExactlyAtItsLeaseEndIsReleased) {
 
 TEST_F(LateGrant, IsReleasedIfItsConfirmationArrivesAfterTheLease) {
   redis.hold_for(700ms);
-  redis.meanwhile = [&](const Exchange& exchange) {
+  redis.before_commands = [&](const Exchange& exchange) {
     if (exchange.calls(extend_script)) {
       redis.delay_next_reply = 900ms;
-      redis.meanwhile = nullptr;
+      redis.before_commands = nullptr;
     }
   };
   const auto lease_end = acquire(900ms);
@@ -159,7 +159,7 @@ TEST_P(LateGrantOfTimedWait, AfterTheDeadlineOfTheCallerIsReleased) {
 }
 
 TEST_P(LateGrantOfTimedWait, OfTheLastAttemptCountsHoweverDistantTheServerIs) {
-  redis.there = redis.back = 300ms;
+  redis.request_delay = redis.reply_delay = 300ms;
   redis.blocks_longer = 100ms;
   redis.hold("somebody", 1min);
   redis.in(1s, [&] { (void)redis.run({"DEL", "lock:n"}); });
@@ -173,7 +173,7 @@ TEST_P(LateGrantOfTimedWait, OfTheFirstAttemptCountsDespiteTheDeadline) {
 }
 
 TEST_F(TooShortALease, IsAnErrorAndLeavesNothingHeld) {
-  redis.there = redis.back = 30ms;
+  redis.request_delay = redis.reply_delay = 30ms;
   for (const auto deadline : {never, Time::min(), start + 10s}) {
     const auto failure = failure_to_acquire(45ms, deadline);
     EXPECT_EQ(failure.code(), errc::timed_out);
@@ -202,8 +202,8 @@ TEST_F(Confirmation, IsNotNeededWithTwoThirdsLeft) {
 }
 
 TEST_F(Confirmation, TakesOneExtensionWithLessThanTwoThirdsLeft) {
-  redis.there = 10ms;
-  redis.back = 20ms;
+  redis.request_delay = 10ms;
+  redis.reply_delay = 20ms;
   redis.hold_for(311ms);
   EXPECT_EQ(ms(acquire(900ms)), 331 + 900) << "counted from before the extend";
   ASSERT_EQ(redis.exchanges.size(), 3U);
@@ -284,9 +284,9 @@ TEST_F(Cancelling, EndsTheWaitAfterTheCurrentBlpop) {
 }
 
 TEST_F(Cancelling, OfALateGrantReleasesIt) {
-  redis.there = 2s;
+  redis.request_delay = 2s;
   redis.cancelled_at = start + 1s;
-  redis.in(1s, [&] { redis.there = 0ms; });
+  redis.in(1s, [&] { redis.request_delay = 0ms; });
   EXPECT_FALSE(acquire(900ms));
   EXPECT_EQ(redis.holder(), "");
 }
@@ -310,7 +310,7 @@ TEST_F(Refusal, OfReleasesIsAnErrorOfTheFirstAttempt) {
     for (const bool is_held : {false, true}) {
       if (is_held) redis.hold("somebody");
       redis.capabilities().runs_scripts = false;
-      redis.instead = [&](const Exchange& exchange) {
+      redis.reply_override = [&](const Exchange& exchange) {
         Replies replies;
         for (const auto& command : exchange.commands)
           replies.push_back(command.front() == "evalsha" ? error(words) : redis.run(command));
@@ -327,7 +327,7 @@ TEST_F(Refusal, OfReleasesIsAnErrorOfTheFirstAttempt) {
 
 TEST_F(Refusal, OfReleasesDeletesTheKeyOnlyWhileMostOfTheLeaseIsLeft) {
   milliseconds pause{};
-  redis.instead = [&](const Exchange& exchange) -> std::optional<Replies> {
+  redis.reply_override = [&](const Exchange& exchange) -> std::optional<Replies> {
     if (!exchange.asks("SET")) return std::nullopt;
     Replies replies;
     for (const auto& command : exchange.commands) {
@@ -371,7 +371,7 @@ TEST_F(Refusal, IsCheckedOnceForALockWithoutExpiry) {
 TEST_F(Refusal, OfTheBlpopStillRequiresTheReleaseOfAGrant) {
   redis.hold("somebody", 30s);
   redis.put("lock-signal:n", string("no list"));
-  redis.there = 1s;
+  redis.request_delay = 1s;
   redis.in(1500ms, [&] { redis.hold("somebody", 0ms); });
   auto one = acquisition(30s);
   const auto failure = failure_of(one);
@@ -385,7 +385,7 @@ TEST_F(Refusal, OfTheBlpopStillRequiresTheReleaseOfAGrant) {
 TEST_F(Refusal, QuotesTheServerAndKeepsWhetherItIsTransient) {
   for (const std::string words : {"LOADING Redis is loading the dataset in memory", "ERR syntax"}) {
     for (const bool is_of_set : {true, false}) {
-      redis.instead = [&](const Exchange& exchange) {
+      redis.reply_override = [&](const Exchange& exchange) {
         if (is_of_set) return Replies{error(words), integer(-2)};
         return exchange.waits() ? Replies{error(words), nil(), integer(9)}
                                 : Replies{nil(), integer(9)};
@@ -415,7 +415,7 @@ TEST_F(Refusal, ByAnUnexpectedReplyIsAProtocolError) {
            Row{busy, {integer(1), nil(), integer(9)}, "BLPOP"},
            Row{busy, {nil(), status("QUEUED"), integer(9)}, "SET"},
        }) {
-    redis.instead = [&row](const Exchange& exchange) {
+    redis.reply_override = [&row](const Exchange& exchange) {
       return exchange.waits() ? row.waiting : row.first;
     };
     auto one = acquisition(30s);

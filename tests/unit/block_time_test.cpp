@@ -58,7 +58,7 @@ TEST_F(BlockTime, KeepsItsBoundsWhateverTtlTheServerReports) {
   for (const auto& [left, timeout] : {std::pair{0LL, "0.005"},  // in its last millisecond
                                       {-2LL, "0.005"},          // freed in between
                                       {std::numeric_limits<long long>::max() - 1, "3.000"}}) {
-    redis.instead = [ttl = left](const Exchange& exchange) {
+    redis.reply_override = [ttl = left](const Exchange& exchange) {
       if (exchange.waits()) return Replies{nil(), status("OK"), integer(0)};
       return Replies{nil(), integer(ttl)};
     };
@@ -205,7 +205,7 @@ TEST_F(WholeSeconds, AreUsedOnceTheServerRefusedAFraction) {
 
 TEST_F(WholeSeconds, LoseNoGrantToTheRefusedFraction) {
   redis.hold("somebody", 30s);
-  redis.there = 100ms;
+  redis.request_delay = 100ms;
   redis.in(150ms, [&] { redis.free(); });  // while the BLPOP that will be refused is under way
   EXPECT_TRUE(acquire(30s));
   EXPECT_THAT(redis.blpop_timeouts(), ElementsAre("3.000"));
@@ -237,7 +237,7 @@ TEST_F(WholeSeconds, OverrunADeadlineOnlyByTheDelayOfTheServer) {
 TEST_F(WholeSeconds, FailTheAcquisitionIfTheServerRefusesThemToo) {
   redis.hold("somebody", 30s);
   redis.capabilities().blpop_needs_whole_seconds = true;
-  redis.instead = [](const Exchange& exchange) -> std::optional<Replies> {
+  redis.reply_override = [](const Exchange& exchange) -> std::optional<Replies> {
     if (!exchange.waits()) return {};
     return Replies{error("ERR timeout is not an integer or out of range"), nil(), integer(9)};
   };

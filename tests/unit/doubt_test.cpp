@@ -47,27 +47,27 @@ TEST_F(Doubt, RetryNeitherAdoptsNorFreesTheLateGrantOfALostAttempt) {
 
 TEST_F(Doubt, RemainsIfTheReplyToTheConfirmingExtensionIsLost) {
   redis.hold_for(700ms);
-  redis.meanwhile = [&](const Exchange& exchange) {
+  redis.before_commands = [&](const Exchange& exchange) {
     redis.lose_next_reply = exchange.calls(extend_script);
   };
   auto one = acquisition(900ms);
   failure_of(one);
   EXPECT_TRUE(one.id_may_hold_lock());
   ASSERT_EQ(redis.holder(), "mine");
-  redis.meanwhile = nullptr;
+  redis.before_commands = nullptr;
   EXPECT_EQ(ms(one.run(redis)), 700 + 900);
   EXPECT_EQ(redis.holder(), "fresh-1");
 }
 
 TEST_F(Doubt, AboutTheReleaseOfALateGrantEndsWithAFreshId) {
   redis.delay_next_reply = 1s;
-  redis.meanwhile = [&](const Exchange& exchange) {
+  redis.before_commands = [&](const Exchange& exchange) {
     redis.lose_next_command = exchange.tries();  // the one behind it, which gives back
   };
   auto one = acquisition(900ms);
   failure_of(one);
   EXPECT_TRUE(one.id_may_hold_lock());
-  redis.meanwhile = nullptr;
+  redis.before_commands = nullptr;
   EXPECT_TRUE(one.run(redis));
   EXPECT_EQ(redis.holder(), "fresh-1");
 }
