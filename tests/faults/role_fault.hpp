@@ -26,7 +26,7 @@ class OnRoleServers : public ::testing::Test {
 
   /// Returns whether the user gets the name from servers that were frozen until now. A QuorumLock
   /// fails until its nodes have answered a probe.
-  [[nodiscard]] bool gets_after_frost(LockActor& user) {
+  [[nodiscard]] bool acquires_after_resume(LockActor& user) {
     if (role != Role::quorum) return user.try_for(soon);
     return eventually([&] {
       try {

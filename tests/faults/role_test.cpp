@@ -133,14 +133,14 @@ TEST_P(RoleFault, AFrozenServerIsAnErrorForWaiters) {
   EXPECT_EQ(waiter.get(), errc::timed_out);
   servers.unblock();
   EXPECT_TRUE(servers.comes_free()) << "no grant stays behind";
-  EXPECT_TRUE(gets_after_frost(user));
+  EXPECT_TRUE(acquires_after_resume(user));
   expect_releases(user);
 }
 
 TEST_P(RoleFault, AFrozenServerRunsAbandonedReleases) {
   LockActor user{role, servers.clients(short_timeout), name, leased_for(600s)};
   for (const bool knows_the_script : {false, true}) {
-    ASSERT_TRUE(gets_after_frost(user));
+    ASSERT_TRUE(acquires_after_resume(user));
     if (!knows_the_script) servers.command("SCRIPT", "FLUSH");
     servers.pause();
     EXPECT_EQ(user.release(), errc::timed_out);
