@@ -253,6 +253,15 @@ TEST(NewBorrowedLock, DoesNotRepeatTheCheckForScripts) {
     EXPECT_EQ(proxy.seen("EVALSHA"), 11) << "one check, and ten releases";
 }
 
+TEST(ReusedBorrowedLock, DoesNotRepeatTheCheckForScriptsInANewThread) {
+  const RedisServer server;
+  const Proxy proxy{server.endpoint()};
+  const auto context = connect_hiredis(proxy.endpoint());
+  Lock lock{context.get(), "job"};
+  for (int i = 0; i < 3; ++i) in_threads(1, [&](int) { const std::lock_guard guard{lock}; });
+  EXPECT_EQ(proxy.seen("EVALSHA"), 4) << "one check, and three releases";
+}
+
 TEST(NewBorrowedLock, ChecksForScriptsAtAnotherAddressAndAfterAnError) {
   const RedisServer usual, without_eval{any_transport, {"--rename-command", "EVAL", ""}};
   Proxy proxy{usual.endpoint()};
