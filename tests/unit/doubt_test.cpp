@@ -30,7 +30,8 @@ TEST_F(Doubt, EndsWithAFreshIdWhetherTheAttemptHasRunOrNot) {
     EXPECT_EQ(redis.holder(), "fresh-1");
     EXPECT_FALSE(redis.has_signal()) << "it would wake a waiter in vain";
     ASSERT_EQ(redis.exchanges.size(), 2U);
-    EXPECT_EQ(redis.exchanges[1].commands.front().at(1), release_quietly_script.text)
+    EXPECT_EQ(redis.exchanges[1].commands.front().at(1),
+              redis_lock::detail::release_quietly_script.text)
         << "of the old id, in the same write";
   }
 }
