@@ -73,5 +73,14 @@ TEST_F(Doubt, AboutTheReleaseOfALateGrantEndsWithAFreshId) {
   EXPECT_EQ(redis.holder(), "fresh-1");
 }
 
+TEST_F(Doubt, GetsAnotherIdAfterEachLostReply) {
+  auto one = acquisition(30s);
+  for (const auto* const id : {"mine", "fresh-1", "fresh-2", "fresh-3"}) {
+    redis.lose_next_reply = true;
+    failure_of(one);
+    EXPECT_EQ(redis.holder(), id);
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test

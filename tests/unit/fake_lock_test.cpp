@@ -1,10 +1,13 @@
 // FakeLock: what it has besides a mutex, which tests/conformance looks at. No server runs.
 
+#include <atomic>
 #include <future>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
 #include <stop_token>
+#include <string>
 #include <system_error>
 #include <thread>
 #include <vector>
@@ -296,6 +299,108 @@ TEST_F(FakeLocks, LockStaysReservedForMinHold) {
   EXPECT_FALSE(other->try_lock());
   EXPECT_TRUE(other->reset());
   EXPECT_TRUE(other->try_lock());
+}
+
+TEST_F(FakeLocks, ProtectTheNextHolderFromAFormerOne) {
+  const auto take_over = [&] {
+    lock->lock();
+    EXPECT_TRUE(other->reset());
+    other->lock();
+  };
+  const auto expect_loss_to_spare_the_other = [&] {
+    std::error_code error;
+    lock->unlock(error);
+    EXPECT_EQ(error, errc::lease_lost);
+    EXPECT_EQ(lock->loss_reason(), LossReason::taken);
+    EXPECT_EQ(other->owner(), other->id());
+    other->unlock();
+  };
+  take_over();
+  expect_loss_to_spare_the_other();
+  take_over();
+  EXPECT_EQ(error_of([&] { lock->extend(); }), errc::lease_lost);
+  expect_loss_to_spare_the_other();
+  take_over();
+  EXPECT_EQ(error_of([&] { lock->guarded_set("key", "value"); }), errc::lease_lost);
+  expect_loss_to_spare_the_other();
+}
+
+TEST_F(FakeLocks, AreResetOnlyForTheExactNameOfTheHolder) {
+  const auto named = make({.id = "worker-12"});
+  named->lock();
+  for (const auto* const similar : {"worker-1", "worker-123", "12", "Worker-12"})
+    EXPECT_FALSE(other->reset(similar)) << similar;
+  EXPECT_TRUE(other->reset("worker-12"));
+}
+
+TEST_F(FakeLocks, ExpireWhenTheirLatestExtensionEnds) {
+  const auto fixed = make(Options::fixed_lease(1h));
+  fixed->lock();
+  const Stopwatch watch;
+  (void)error_of([&] { fixed->extend(50ms); });  // throws if the machine stalls for that long
+  EXPECT_TRUE(other->try_lock_for(patience));
+  EXPECT_GE(watch.elapsed(), 49ms);
+  EXPECT_FALSE(fixed->owns_lock());
+}
+
+TEST_F(FakeLocks, OnAnotherPortAreIndependent) {
+  lock->lock();
+  EXPECT_TRUE((FakeLock{Client{"redis://nowhere.invalid:6380"}, name}.try_lock()));
+}
+
+TEST_F(FakeLocks, AreHandedOffExactlyAsOftenAsConfigured) {
+  const auto shared = make({.local_handoffs = 2});
+  shared->lock();
+  std::map<std::string, int> turns_by_id{{shared->id(), 1}};
+  std::vector<std::thread> waiters(5);
+  for (auto& waiter : waiters) {
+    waiter = start_and_await_sleep([&] {
+      const std::lock_guard guard{*shared};
+      ++turns_by_id[shared->id()];
+    });
+  }
+  shared->unlock();
+  for (auto& waiter : waiters) waiter.join();
+  for (const auto& [id, turns] : turns_by_id) EXPECT_EQ(turns, 3);
+}
+
+TEST_F(FakeLocks, KeepOtherThreadsOutUntilALostHolderUnlocks) {
+  lock->lock();
+  lock->lose();
+  std::thread{[&] { EXPECT_FALSE(lock->try_lock()); }}.join();
+  lock->unlock();
+  std::thread{[&] { EXPECT_TRUE((std::unique_lock{*lock, std::try_to_lock})); }}.join();
+}
+
+TEST_F(FakeLocks, MakeTheReceiverOfAHandoffTheOnlyHolder) {
+  std::atomic<int> losses{0}, ended_waits{0};
+  const auto shared = make({.local_handoffs = 5, .on_lost = [&](std::error_code) { ++losses; }});
+  shared->lock();
+  auto receiver = start_and_await_sleep([&] {
+    const std::lock_guard guard{*shared};
+    shared->lose();  // from here, only the lock object keeps other threads out
+    EXPECT_TRUE(eventually([&] { return ended_waits == 3; }));
+  });
+  shared->unlock();
+  EXPECT_TRUE(eventually([&] { return losses == 1; }));
+  for (; ended_waits < 3; ++ended_waits)
+    EXPECT_FALSE(shared->try_lock_for(ended_waits.load() * 1ms));
+  receiver.join();
+}
+
+TEST_F(FakeLocks, HandNothingOffIfNoThreadWaits) {
+  const auto shared = make({.local_handoffs = 5});
+  shared->lock();
+  shared->unlock();
+  ASSERT_TRUE(other->try_lock());
+  EXPECT_FALSE(shared->try_lock());
+}
+
+TEST_F(FakeLocks, ThrowIfLostEvenIfNothingElseHasNoticedTheExpiry) {
+  const auto brief = make(Options::fixed_lease(10ms));
+  brief->lock();
+  other->lock();
+  EXPECT_EQ(error_of([&] { brief->throw_if_lost(); }), errc::lease_lost);
 }
 
 }  // namespace

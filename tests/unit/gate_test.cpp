@@ -111,5 +111,19 @@ TEST(Gate, StaysUsableWhenTimeoutsRaceWithHandoffs) {
   EXPECT_TRUE(gate.try_enter()) << "it was left to somebody who is gone";
 }
 
+TEST(Gate, AdmitsAReturningWaiterOnlyOnItsNextTurn) {
+  struct PollingWaiter final : Gate::Waiter {
+    void wake() noexcept override {}
+  } waiter;
+  Gate gate;
+  ASSERT_TRUE(gate.try_enter());
+  for (int turn = 0; turn < 2; ++turn) {
+    EXPECT_FALSE(gate.enqueue(waiter));
+    EXPECT_FALSE(gate.try_enter_queued(waiter));
+    gate.leave();
+    EXPECT_TRUE(gate.try_enter_queued(waiter));
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -62,6 +62,19 @@ TEST(MajorityRules, DoNotCountTheLateGrantOfAnAbandonedId) {
   EXPECT_TRUE(rule.try_acquire(start));
 }
 
+TEST(MajorityRules, DoNotTakeALateExtensionForTheReplyToARelease) {
+  const Time start{1s};
+  const NodeRequest extension{NodeRequest::Kind::extend, "id", start, 3s};
+  const NodeRequest release{NodeRequest::Kind::release, "id", start, 3s};
+  redis_lock::detail::MajorityRule rule{3};
+  rule.on_sent(0, extension);
+  rule.on_unanswered(0);
+  EXPECT_FALSE(rule.on_reply(0, extension, true, start));
+  rule.on_sent(0, release);
+  EXPECT_FALSE(rule.on_reply(0, extension, true, start));
+  EXPECT_TRUE(rule.on_reply(0, release, true, start));
+}
+
 /// A lock for which three nodes were just asked.
 class ThreeNodes : public ::testing::Test {
  protected:
@@ -255,6 +268,18 @@ TEST_F(QuorumStates, AreReleasedByAnyMajorityIfOneWithTheKeyHangs) {
   leases.advance(start + 510ms);
   ASSERT_LE(leases.next_request_at(2), start + 510ms);
   answer(2, leases.take_request(2, start + 510ms), gone, start + 511ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
+}
+
+TEST_F(ThreeNodes, AwaitTheLastExtensionIfAnExtendedKeyVanishes) {
+  for (std::size_t i = 0; i < 3; ++i) leases.on_reply(i, asked[i], grant, start);
+  leases.advance(start);
+  const auto now = start + 1s;
+  leases.start_extension(3s, now);
+  for (std::size_t i = 0; i < 2; ++i) answer(i, leases.take_request(i, now), grant, now);
+  answer(0, leases.take_request(0, now), gone, now);
+  EXPECT_FALSE(leases.majority_result());
+  answer(2, leases.take_request(2, now), grant, now);
   EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
 }
 

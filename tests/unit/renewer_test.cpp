@@ -153,6 +153,35 @@ TEST(LateRenewal, CountsAsALossIfItsReplyComesAfterTheLease) {
   EXPECT_EQ(count, 1) << "another holder may have been there before the reply";
 }
 
+TEST(ExpiringLease, IsReportedAsLostWhileItIsStillCertain) {
+  const ImmediateRenewals renewals{nullptr};
+  const auto lease = begin_lease(1h);
+  lease->stop_renewing_at = Time::min();
+  const auto now = Time::clock::now();
+  lease->end.on_granted(now, 1h);
+  lease->end.on_granted(now - (lease->end.report_loss_at() - now), 1h);  // the report is due now
+  renewals.renewer->track_lease(lease);
+  renewals.renewer->advance();
+  EXPECT_TRUE(lease->is_lost());
+}
+
+TEST(ExpiringLease, EndsTheRenewalOfItsWholeBatch) {
+  const ImmediateRenewals renewals{[](const Leases& batch, Time deadline) {
+    for (const auto& lease : batch) {
+      EXPECT_LE(deadline, lease->end.report_loss_at());
+      lease->latest_renewal = {ScriptResult::gone};
+    }
+  }};
+  const Leases leases{begin_lease(1h), begin_lease(900ms), begin_lease(1h)};
+  auto due = Time::clock::now() - 10ms;
+  for (const auto& lease : leases) {
+    lease->extra_renewal_at = due += 1ms;
+    renewals.renewer->track_lease(lease);
+  }
+  renewals.renewer->start();
+  EXPECT_TRUE(eventually([&] { return leases.back()->is_lost(); }));
+}
+
 /// A renewal that the server of port 1 does not answer. The others extend at once.
 class Renewing final : public RenewalJob {
  public:
@@ -194,6 +223,21 @@ TEST(Renewal, IsNotHeldUpByAnotherServer) {
   EXPECT_TRUE(silent->is_renewal_in_flight);
   renewer->stop();
   loop->stop();
+}
+
+TEST(Renewal, ClaimsEachDueLeaseThatAnExtensionHasNotPaused) {
+  const ImmediateRenewals renewals{nullptr};  // its loop is not started, so no renewal finishes
+  const Leases leases{begin_lease(1h), begin_lease(1h), begin_lease(1h)};
+  for (const auto& lease : leases) renewals.renewer->track_lease(lease);
+  renewals.renewer->renew_all_now();
+  renewals.renewer->pause(*leases[1]);
+  renewals.renewer->advance();
+  EXPECT_TRUE(leases[0]->is_renewal_in_flight);
+  EXPECT_FALSE(leases[1]->is_renewal_in_flight);
+  EXPECT_TRUE(leases[2]->is_renewal_in_flight);
+  renewals.renewer->resume(*leases[1]);
+  renewals.renewer->advance();
+  EXPECT_TRUE(leases[1]->is_renewal_in_flight);
 }
 
 }  // namespace

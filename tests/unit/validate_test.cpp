@@ -136,6 +136,40 @@ TEST(KeysOnCluster, MayHaveAHashTagInTheirPrefixes) {
   EXPECT_THROW((void)routable_keys(cluster_in(""), "}job", Options{}), std::invalid_argument);
 }
 
+TEST(KeysOfEachKind, AllGetTheNamespaceAndTheHashTag) {
+  using redis_lock::detail::Keys;
+  Options options;
+  options.fencing = true;
+  Endpoint server;
+  server.key_namespace = "app";
+  for (const auto kind :
+       {Keys::Kind::lock, Keys::Kind::writing, Keys::Kind::reading, Keys::Kind::permit}) {
+    const auto plain = routable_keys(Endpoint{}, "{job}", options, kind, 3);
+    for (const auto& keys : {routable_keys(server, "{job}", options, kind, 3),
+                             routable_keys(cluster_in("app"), "job", options, kind, 3)}) {
+      EXPECT_EQ(keys.kind, kind);
+      EXPECT_EQ(keys.capacity, plain.capacity);
+      for (const auto key : {&Keys::lock, &Keys::signal, &Keys::fence, &Keys::opposite_holders_key,
+                             &Keys::readers_gone_signal})
+        EXPECT_EQ(keys.*key, (plain.*key).empty() ? "" : "app:" + plain.*key);
+    }
+  }
+}
+
+TEST(ValidatedOptions, RefuseAConflictWhateverTheCount) {
+  using redis_lock::detail::validated;
+  for (const unsigned count : {1U, 2U, 1000U}) {
+    Options fenced, reserved, replicated;
+    fenced.local_handoffs = reserved.local_handoffs = replicated.replicas.min_acks = count;
+    fenced.fencing = true;
+    reserved.min_hold = count * 1ms;
+    EXPECT_THROW((void)validated("name", fenced, false), std::invalid_argument);
+    EXPECT_THROW((void)validated("name", reserved, false), std::invalid_argument);
+    EXPECT_THROW((void)redis_lock::detail::validated_for_quorum("name", replicated),
+                 std::invalid_argument);
+  }
+}
+
 TEST(ValidatedReplicas, HaveATimeoutIfTheyAreWaitedFor) {
   const auto with = [](unsigned min_acks, std::chrono::milliseconds timeout) {
     Options options;

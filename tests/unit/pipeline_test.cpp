@@ -1,0 +1,135 @@
+// Each caller reads the replies to its own commands, or the connection is not used again.
+
+#include <array>
+#include <functional>
+#include <memory>
+#include <optional>
+#include <string>
+#include <thread>
+
+#include <gtest/gtest.h>
+
+#include <redis_lock/detail/net/connection.hpp>
+
+#include "socket_pair.hpp"
+#include "support/eventually.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+using namespace redis_lock::detail;
+
+class Pipelining : public ::testing::Test {
+ protected:
+  void defer_release() {
+    const auto keys = std::make_shared<const Keys>(Keys{"lock:a", "lock-signal:a"});
+    connection.send_deferred_release(std::make_unique<PendingRelease>(
+        std::make_shared<const ReleaseTarget>(ReleaseTarget{keys, "id", "1000"}), never));
+  }
+  /// Sends a request whose reply no caller will read.
+  void send_unawaited(const std::string& bytes) {
+    (void)connection.send(bytes, 1, Time::clock::now(), {/*blocks_reuse=*/false});
+  }
+  /// Expects that `send` writes nothing before the rest of a request that did not fit the socket.
+  void expect_to_follow_unsent_bytes(const std::function<void()>& send) {
+    const std::string large(std::size_t{1} << 20U, 'x');
+    send_unawaited(large);
+    std::thread server{[&] {
+      std::string received;
+      std::array<char, 16384> buffer{};
+      while (received.empty() || received.back() == 'x') {
+        const auto count = system::recv(sockets.peer(), buffer.data(), buffer.size(), 0);
+        ASSERT_GT(count, 0);
+        received.append(buffer.data(), static_cast<std::size_t>(count));
+      }
+      EXPECT_EQ(received.find('*'), large.size());
+      sockets.peer_sends(":0\r\n:0\r\n");
+    }};
+    send();
+    server.join();
+  }
+
+  const Commands ping = Commands{}.add({"PING"});
+  SocketPair sockets;
+  Connection connection{over(sockets), [] {
+                          redis_lock::Endpoint patient;
+                          patient.command_timeout = 1min;
+                          return patient;
+                        }()};
+};
+
+TEST_F(Pipelining, SkipsTheRepliesToSeveralDeferredReleases) {
+  defer_release();
+  defer_release();
+  connection.mark_as_ask_target();  // from here, ASKING precedes each release
+  defer_release();
+  sockets.peer_sends(":0\r\n:0\r\n+OK\r\n:0\r\n+PONG\r\n");
+  EXPECT_EQ(connection.exchange(ping).front().text, "PONG");
+  EXPECT_TRUE(connection.usable());
+}
+
+TEST_F(Pipelining, EndsWithASurplusReply) {
+  sockets.peer_sends("+PONG\r\n+OK\r\n");  // the next SET would take the OK for its grant
+  EXPECT_EQ(connection.exchange(ping).size(), 1U);
+  EXPECT_FALSE(connection.usable());
+  EXPECT_THROW((void)connection.next_reply(1), Failure);
+  EXPECT_FALSE(connection.usable());
+}
+
+TEST_F(Pipelining, EndsWithAnAbandonedExchangeBetweenOtherRequests) {
+  defer_release();
+  (void)connection.begin_exchange(ping, Time::clock::now());
+  defer_release();
+  ASSERT_FALSE(connection.usable());
+  EXPECT_THROW((void)connection.exchange(ping), Failure);
+}
+
+TEST_F(Pipelining, EndsWithAFailedWrite) {
+  system::shut_down(connection.socket());
+  EXPECT_THROW(send_unawaited(ping.bytes()), Failure);
+  EXPECT_FALSE(connection.usable());
+}
+
+TEST_F(Pipelining, LetsNoExchangeOvertakeAnEarlierRequest) {
+  expect_to_follow_unsent_bytes([&] { (void)connection.exchange(ping); });
+}
+
+TEST_F(Pipelining, LetsNoReleaseOvertakeAnEarlierRequest) {
+  expect_to_follow_unsent_bytes([&] { defer_release(); });
+}
+
+/// An acquisition must then wait for the replicas of the ASK target.
+TEST_F(Pipelining, ReportsThatAReplyHasComeFromAnAskTarget) {
+  struct ToAskTarget final : Redirector {
+    std::optional<Resend> do_handle_redirects(const redis_lock::Address&, const Commands&,
+                                              Replies&) override {
+      return Resend{{"target", 1}};
+    }
+    void do_send_to_ask_target(const Resend&, Replies& replies, milliseconds) override {
+      replies.front() = {};
+    }
+  } redirector;
+  connection.begin_operation({.redirector = &redirector});
+  sockets.peer_sends("-ASK 1 target:1\r\n");
+  EXPECT_TRUE(connection.exchange(ping).front().is_nil());
+  EXPECT_TRUE(connection.take_was_redirected());
+  EXPECT_FALSE(connection.take_was_redirected());
+}
+
+TEST_F(Pipelining, FinishesAnAsynchronousExchangeOnlyWithItsLastReply) {
+  defer_release();
+  const auto first = connection.begin_exchange(Commands{ping}.add({"PING"}), Time::clock::now());
+  Replies replies;
+  sockets.peer_sends(":0\r\n+first\r\n");
+  EXPECT_TRUE(eventually([&] {
+    EXPECT_FALSE(connection.advance_exchange(first, replies));
+    return !replies.empty();
+  }));
+  sockets.peer_sends("+second\r\n");
+  EXPECT_TRUE(eventually([&] { return connection.advance_exchange(first, replies); }));
+  ASSERT_EQ(replies.size(), 2U);
+  EXPECT_EQ(replies.front().text, "first");
+}
+
+}  // namespace
+}  // namespace redis_lock_test
