@@ -264,6 +264,37 @@ TEST_F(MisusedContext, WithAPendingErrorThatLooksLikeARefusalTakesNothing) {
   EXPECT_NE(context->err, 0);
 }
 
+TEST_F(MisusedContext, WithTheRepliesOfAnEarlierAttemptTakesNothing) {
+  held_by_somebody();
+  const Proxy proxy{with_all_rights(redis_lock::Endpoint::parse(test_uri()))};
+  context = connect_hiredis(proxy.endpoint());
+  Lock lock{context.get(), name};
+  EXPECT_FALSE(lock.try_lock());
+  for (const auto& command : proxy.commands()) {
+    if (command.front() == "ECHO") send("ECHO " + command.back());
+  }
+  send("SET x 1");
+  send("INCR y");
+  EXPECT_EQ(error_of([&] { return lock.try_lock(); }), errc::protocol_error);
+  EXPECT_FALSE(lock.owns_lock());
+}
+
+/// The first error may be the late reply to the owner. One more reply would then be on its way.
+TEST_F(MisusedContext, IsShutDownIfErrorsHideWhoseRepliesHaveArrived) {
+  const FakeServer busy{
+      FakeServer::each_command([](const Command&) { return "-BUSY script\r\n"; })};
+  context = connect_hiredis(busy.endpoint());
+  EXPECT_EQ(error_of([&] { return Lock{context.get(), name}.try_lock(); }), errc::server_error);
+  EXPECT_NE(context->err, 0);
+}
+
+TEST_F(MisusedContext, IsShutDownIfItsOwnersUnreadErrorNamesEcho) {
+  connect();
+  send("ECHO");
+  EXPECT_EQ(error_of([&] { return Lock{context.get(), name}.try_lock(); }), errc::protocol_error);
+  EXPECT_NE(context->err, 0);
+}
+
 TEST_F(BorrowedContext, LeavesNoReplyUnreadAfterAnError) {
   held_by_somebody();
   redis.command("SET", signal, "a string");
@@ -302,6 +333,16 @@ TEST_F(BorrowedContext, OfAFrozenServerTimesOut) {
   EXPECT_THAT(error_of([&] { return lock.try_lock(); }),
               ::testing::AnyOf(errc::timed_out, errc::connection_failed))
       << "a context that owes replies is not used again";
+}
+
+TEST_F(BorrowedContext, ReportsAnEndedLeaseAlthoughItsKeyHasSurvived) {
+  Lock lock{context.get(), name, leased_for(expiring_lease)};
+  lock.lock();
+  redis.command("PERSIST", key);
+  sleep_past(lock.expires_at() + clock_error);
+  std::error_code error;
+  lock.unlock(error);
+  EXPECT_EQ(error, errc::lease_lost);
 }
 
 /// A context as redisConnect() returns it, to a server that the test may disturb.

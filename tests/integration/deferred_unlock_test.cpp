@@ -250,5 +250,22 @@ TEST_F(DeferredUnlock, IsReportedOnceIfThatReportDestroysTheLock) {
   EXPECT_THAT(events.values(), ElementsAre(Event::Kind::acquired, Event::Kind::released));
 }
 
+TEST_F(DeferredUnlock, KeepsMinHoldIfTheNextAttemptOvertakesIt) {
+  Proxy proxy{redis_lock::Endpoint::parse(test_uri())};
+  const Client delayed{proxy.uri("command_timeout=1m")};
+  Lock lock{delayed, name, deferred(with(&Options::min_hold, 1h, leased_for(1h)))};
+  lock.lock();
+  proxy.hold("EVAL");
+  lock.unlock();
+  // Occupies the connection of the release, so that the attempt takes another one.
+  auto query = in_background([&] { return Lock{delayed, name}.locked(); });
+  EXPECT_TRUE(eventually([&] { return proxy.seen("GET") == 1; }));
+  auto attempt = in_background([&] { return lock.try_lock(); });
+  (void)attempt.wait_for(soon);
+  proxy.deliver_held();
+  EXPECT_FALSE(attempt.get());
+  EXPECT_TRUE(query.get());
+}
+
 }  // namespace
 }  // namespace redis_lock_test

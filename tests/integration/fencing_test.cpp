@@ -255,6 +255,15 @@ TEST_F(Guarded, ReportsTheLossItFindsOnce) {
   EXPECT_EQ(reported, 1);
 }
 
+TEST_F(Guarded, OnceDoesNotTakeSimilarDataForAStoredReply) {
+  lock.lock();
+  for (const auto* const text : {"", "reply", "reply-1", "Reply:1", "a reply:1"}) {
+    redis.command("SET", data, text);
+    EXPECT_THAT(message_of([&] { lock.guarded_once(data, 1h, "return 1"); }),
+                HasSubstr("holds other data"));
+  }
+}
+
 class GuardedBySeveral : public Guarded {
  protected:
   static constexpr auto increment = "return redis.call('INCR', KEYS[1])";

@@ -216,5 +216,19 @@ TEST_F(LockTaking, UnlockOfALostLockDoesNotApplyMinHold) {
   EXPECT_EQ(client.stats().lost, 1U);
 }
 
+using EndlessOption = OnRedis;
+
+TEST_F(EndlessOption, DoesNotOverflowInARelease) {
+  for (const auto option : {&Options::signal_expire, &Options::min_hold}) {
+    Lock lock{client, name, with(option, redis_lock::no_expiry)};
+    ASSERT_TRUE(lock.try_lock());
+    std::error_code error;
+    lock.unlock(error);
+    EXPECT_FALSE(error) << error.message();
+    EXPECT_GT(milliseconds{redis.integer("PTTL", option == &Options::min_hold ? key : signal)},
+              365 * 24h);
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -95,6 +95,15 @@ TEST_F(QuorumLocking, PassesTheLockOnBetweenThreads) {
   EXPECT_TRUE(eventually([&] { return nodes.values(key) == std::vector<std::string>(3); }));
 }
 
+TEST_F(QuorumLocking, UsesItsOwnNodesIfAnotherLockSharesSomeClients) {
+  const QuorumLock earlier{clients, "earlier"};
+  QuorumServers further{2};
+  further.command("SET", key, "somebody");
+  const auto own = further.clients("command_timeout=20s");
+  QuorumLock lock{{clients.front(), own.front(), own.back()}, name, leased_for(10min)};
+  EXPECT_FALSE(lock.try_lock());
+}
+
 /// Nothing signals the end of a lease. A waiter that misses it asks the other nodes after 3 s.
 using QuorumWaiter = QuorumLocking;
 

@@ -276,5 +276,16 @@ TEST_F(SharedLocking, DeferredReadLocksCostOneAttemptEach) {
   EXPECT_EQ(redis.calls_of("eval"), 10) << "deferred releases carry their script";
 }
 
+TEST_F(SharedLocking, DoesNotLetAThreadUnlockTheReadLockOfAnotherRunningThread) {
+  SharedLock shared_lock{client, name};
+  shared_lock.lock_shared();
+  std::error_code error;
+  std::thread{[&] { shared_lock.unlock_shared(error); }}.join();
+  EXPECT_EQ(error, errc::not_owned);
+  EXPECT_TRUE(shared_lock.owns_lock_shared());
+  EXPECT_FALSE((SharedLock{client, name}.try_lock()));
+  shared_lock.unlock_shared();
+}
+
 }  // namespace
 }  // namespace redis_lock_test
