@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Checks the format of all C++ files with clang-format, and all headers with clang-tidy:
+# Checks the format of all C++ files with clang-format, and all headers with clang-tidy. It also
+# checks the runner in tests/mistakes with clang-tidy, mypy and flake8:
 #   tests/lint.sh          reports problems, and changes nothing
 #   tests/lint.sh --fix    corrects the format
 # The script needs no build. On Debian 12, it first installs missing packages (as root, or through
@@ -12,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 version=14  # Debian 12
 source tests/support/common.sh
-install_missing clang-format clang-tidy libhiredis-dev libasio-dev
+install_missing clang-format clang-tidy libhiredis-dev libasio-dev libgtest-dev mypy flake8
 
 # of_version <program>: prints the command that runs the expected version of the program.
 of_version() {
@@ -47,9 +48,16 @@ heading "clang-tidy"
 folder=$(mktemp -d)
 trap 'rm -r "$folder"' EXIT
 (cd include && find . -name '*.hpp' ! -name src.hpp ! -name boost_asio.hpp | sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
-if ! "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' "$folder/every_header.cpp" \
+if ! "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' \
+  --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
   -- -std=c++20 -Iinclude 2>"$folder/counts"; then
   cat "$folder/counts" >&2
   exit 1
 fi
 echo "clean"  # the file "counts" only counts warnings in third-party headers
+
+# Debian's modules belong to Debian's interpreter, which need not be the first python3 on the PATH.
+heading "mypy and flake8"
+/usr/bin/python3 -m mypy --strict --no-error-summary --cache-dir=/dev/null tests/mistakes
+/usr/bin/python3 -m flake8 --max-line-length=100 tests/mistakes
+echo "clean"
