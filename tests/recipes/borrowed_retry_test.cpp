@@ -1,8 +1,14 @@
 // Runs the retry loop of docs/borrowed.md through failovers and restarts, with a password and a
 // database. The lease outlasts the tests' timeout, so a loop that waits for its own key fails.
 
+#include <fcntl.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
 #include <csignal>
 #include <functional>
+#include <iostream>
 #include <string>
 
 #include <gtest/gtest.h>
@@ -100,6 +106,58 @@ TEST_F(BorrowedRetry, DoesNotLockInAnotherDatabaseIfSelectIsRefused) {
   EXPECT_THROW(set_up(context.get(), settings), redis_lock::Error);
   master.say("ACL SETUSER default +select");
   expect_recovery();
+}
+
+/// Calls a function before each pause of the loop, at the end of the loop's line on std::cerr.
+class BeforeEachPause : std::streambuf {
+ public:
+  explicit BeforeEachPause(std::function<void()> function) : function_(std::move(function)) {}
+  ~BeforeEachPause() override { std::cerr.rdbuf(previous_); }
+
+ private:
+  int overflow(int character) override {
+    if (character == '\n') function_();
+    return character;
+  }
+
+  const std::function<void()> function_;
+  std::streambuf* const previous_ = std::cerr.rdbuf(this);
+};
+
+/// Lets the first reconnection fail, by calling `obstruct(context, true)` before it and
+/// `obstruct(context, false)` after it. A file then gets the number of the former socket.
+void expect_other_file_to_stay_open(Transport transport,
+                                    const std::function<void(redisContext&, bool)>& obstruct) {
+  const RedisServer server{transport};
+  const auto context = connect_hiredis(server.endpoint());
+  const int number = context->fd;
+  int pauses = 0, file = -1;
+  const BeforeEachPause hook{[&] {
+    obstruct(*context, ++pauses == 1);
+    if (pauses == 2) file = ::open("/dev/null", O_WRONLY);
+  }};
+  context->err = REDIS_ERR_EOF;
+  run_job(context.get(), {}, "job", redis_lock::Options::fixed_lease(1h), [] { return false; });
+  ASSERT_EQ(file, number);
+  struct stat status {};
+  ASSERT_EQ(::fstat(file, &status), 0);
+  ASSERT_FALSE(S_ISSOCK(status.st_mode)) << "what is written to the file would go to Redis";
+  ::close(file);
+}
+
+TEST(BorrowedReconnection, ClosesNoOtherFileAfterAFailedLookup) {
+  // A negative port makes getaddrinfo() fail without asking a name server.
+  expect_other_file_to_stay_open(
+      Transport::tcp, [](redisContext& context, bool) { context.tcp.port = -context.tcp.port; });
+}
+
+TEST(BorrowedReconnection, ClosesNoOtherFileAfterALackOfDescriptors) {
+  rlimit usual{};
+  ASSERT_EQ(::getrlimit(RLIMIT_NOFILE, &usual), 0);
+  expect_other_file_to_stay_open(Transport::unix_socket, [&](redisContext&, bool fails) {
+    const rlimit limit{fails ? 0 : usual.rlim_cur, usual.rlim_max};
+    EXPECT_EQ(::setrlimit(RLIMIT_NOFILE, &limit), 0);
+  });
 }
 
 }  // namespace
