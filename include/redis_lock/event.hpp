@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: BSD-2-Clause
 #pragma once
 
 #include <redis_lock/detail/base/hide_macros.hpp>

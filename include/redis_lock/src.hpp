@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: BSD-2-Clause
 #pragma once
 
 /// Definitions of the library, for programs that compile them once. Define
