@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Without Catch2, SPIN or gdb the project is configured, and says which tests are left out. If all tests are asked for,
-# CMake stops and says what is missing.
+# CMake stops and says what is missing. Without a preset, CMake also recommends one.
 #   tools_missing_test.sh <folder of the project> <directory to work in> <option of cmake>...
 set -euo pipefail
 source "$(dirname "$0")/checks.sh"
@@ -15,6 +15,7 @@ said=$(cmake -S "$project" -B "$work" "${options[@]}" \
 expect_words "$said" "Left out: the conformance tests"
 expect_words "$said" "Left out: the model"
 expect_words "$said" "Left out: the test of the call path of lock()"
+expect_words "$said" "For a faster build, use: cmake --preset gcc"
 
 options+=(-DREDIS_LOCK_ALL_TESTS=ON)
 said=$(cmake -S "$project" -B "$work" "${options[@]}" 2>&1) && fail "did not fail without Catch2: $said"
