@@ -11,7 +11,7 @@ least_lines=95
 build=build/coverage
 test_targets=(redis_lock_unit_test redis_lock_integration_test redis_lock_cxx20_test
   redis_lock_no_thread_test redis_lock_faults_test redis_lock_connect_test redis_lock_suspension_test
-  redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test)
+  redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test redis_lock_system_calls_test)
 source tests/support/common.sh
 
 install_missing "${test_packages[@]}" gcovr
