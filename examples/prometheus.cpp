@@ -89,10 +89,24 @@ class Exporter {
   std::thread thread_;
 };
 
+/// Runs `job` if its lock becomes free in time. Throws redis_lock::Error if Redis fails.
+void run_job(const redis_lock::Client& client, const std::string& job,
+             const redis_lock::Options& options) {
+  using namespace std::chrono_literals;
+  redis_lock::Lock lock{client, job, options};
+  if (std::unique_lock turn{lock, 2s}) {
+    std::this_thread::sleep_for(5ms);  // the job
+    turn.unlock();
+    std::cout << job << ": done" << std::endl;
+  } else {
+    std::cout << job << ": held by " << lock.owner().value_or("nobody by now") << ", not done"
+              << std::endl;
+  }
+}
+
 }  // namespace
 
 int main(int argc, char** argv) try {
-  using namespace std::chrono_literals;
   const redis_lock::Client client{redis_url(argc, argv)};
   const Exporter exporter{client};
   std::cout << "http://127.0.0.1:" << exporter.port() << "/metrics" << std::endl;
@@ -100,14 +114,11 @@ int main(int argc, char** argv) try {
   redis_lock::Options options;
   options.id_prefix = redis_lock::host_and_pid();  // shows which process holds a lock
   for (std::string job; std::getline(std::cin, job);) {
-    redis_lock::Lock lock{client, job, options};
-    if (std::unique_lock turn{lock, 2s}) {
-      std::this_thread::sleep_for(5ms);  // the job
-      turn.unlock();
-      std::cout << job << ": done" << std::endl;
-    } else {
-      std::cout << job << ": held by " << lock.owner().value_or("nobody by now") << ", not done"
-                << std::endl;
+    try {
+      run_job(client, job, options);
+    } catch (const redis_lock::Error& error) {
+      // The worker keeps running, because Prometheus could otherwise never scrape the failure.
+      std::cout << job << ": failed: " << error.what() << std::endl;
     }
   }
 } catch (const std::exception& error) {

@@ -81,6 +81,11 @@ def main():
     expect(values, acquired=4, released=4, contended=2, timed_out=1)
     assert 0.05 <= values["longest_wait_seconds"] <= time.monotonic() - began, values
 
+    server.config_set("maxmemory", 1)
+    assert told("report").startswith("report: failed: ")
+    server.config_set("maxmemory", 0)
+    expect(scrape(url), acquired=4, released=4, contended=2, timed_out=1, failed=1)
+
     try:
         urllib.request.urlopen(url + "/nothing")
         raise AssertionError("there is more than /metrics")
