@@ -292,7 +292,7 @@ TEST_F(ServerOfCommand, LocksOnTheSameServerInsideACommand) {
 
 TEST_F(ServerOfCommand, HasNoDefaultInANestedCall) {
   EXPECT_EQ(status_of(run({"--hide-url"}, std::string(REDIS_LOCK_COMMAND) + " list")), 64);
-  EXPECT_THAT(err(), HasSubstr("no server is guessed"));
+  EXPECT_THAT(err(), HasSubstr("a nested redis-lock has no default server"));
 }
 
 }  // namespace
