@@ -257,5 +257,63 @@ TEST_F(Namespaces, AreCheckedAndExplainedByTheCommand) {
   EXPECT_THAT(out(), HasSubstr("--key-prefix does not cover the marker"));
 }
 
+/// The procedures of "Moving into a namespace" in docs/migrating.md.
+class MovingIntoANamespace : public CommandTest {
+ protected:
+  /// Nests one `redis-lock once` for each of `uris`, and returns whether the job has run.
+  [[nodiscard]] bool runs_job(const Words& uris) const {
+    Words words;
+    for (const auto& uri : uris) {
+      if (!words.empty()) words.emplace_back(REDIS_LOCK_COMMAND);
+      words.insert(words.end(), {"once", "--uri", uri, "--every", "12h", "job", "--"});
+    }
+    words.insert(words.end(), {"echo", "ran"});
+    EXPECT_EQ(status_of(words), 0) << err();
+    return out() == "ran\n";
+  }
+
+  void end_period() { redis.command("DEL", "once:job", "staging:once:job"); }
+
+  /// The URIs name no user, because the minimum ACL does not cover the keys of a namespace.
+  const std::string old_uri = "unix://" + server.endpoint().unix_socket + "?command_timeout=5s";
+  const std::string new_uri = old_uri + "&namespace=staging";
+};
+
+TEST_F(MovingIntoANamespace, BothLocksExcludeOldAndNewPrograms) {
+  auto both = start({"run", name, "--", REDIS_LOCK_COMMAND, "run", "--uri", new_uri, name, "--",
+                     "sh", "-c", until_signalled()});
+  ASSERT_TRUE(exists("ready"));
+  EXPECT_FALSE(Lock(old_uri, name).try_lock());
+  EXPECT_FALSE(Lock(new_uri, name).try_lock());
+  go();
+  EXPECT_EQ(status_of(both), 0);
+}
+
+TEST_F(MovingIntoANamespace, NestedCallsRunAJobOnceInEachPeriod) {
+  EXPECT_TRUE(runs_job({old_uri}));
+  EXPECT_FALSE(runs_job({old_uri, new_uri}));
+  EXPECT_FALSE(redis.exists("staging:once:job")) << "so the nested calls must stay for another run";
+  end_period();
+  EXPECT_TRUE(runs_job({old_uri, new_uri}));
+  EXPECT_FALSE(runs_job({old_uri}));
+  EXPECT_FALSE(runs_job({new_uri}));
+  end_period();
+  EXPECT_TRUE(runs_job({new_uri}));
+  EXPECT_FALSE(runs_job({old_uri, new_uri}));
+}
+
+TEST_F(MovingIntoANamespace, CopiedKeysKeepTheMarkerAndTheTokens) {
+  const auto print_token = run({"--fencing"}, "echo $REDIS_LOCK_FENCE");
+  ASSERT_EQ(status_of(print_token, old_uri), 0);
+  ASSERT_TRUE(runs_job({old_uri}));
+  const auto counter = "lock-fence:" + name;
+  redis.command("SET", "staging:" + counter, redis.string("GET", counter).value());
+  redis.command("SET", "staging:once:job", redis.string("GET", "once:job").value(), "PX",
+                redis.integer("PTTL", "once:job"));
+  EXPECT_FALSE(runs_job({new_uri}));
+  EXPECT_EQ(status_of(print_token, new_uri), 0);
+  EXPECT_EQ(out(), "2\n");
+}
+
 }  // namespace
 }  // namespace redis_lock_test
