@@ -211,10 +211,12 @@ TEST(LocalHandoff, NeedsAThirdOfTheLease) {
   proxy.hold(2);  // the renewal that follows the extension
   lock.extend(60s);
   ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  const auto shortened_id = lock.id();
   lock.unlock();
   proxy.deliver_held();
   const auto given = next.get();
   ASSERT_TRUE(given.guard);
+  EXPECT_NE(lock.id(), shortened_id);
   EXPECT_GT(lock.expires_at(), steady_clock::now() + 190s);
 }
 

@@ -184,5 +184,27 @@ TEST_F(PausedThread, DoesNotInheritALeaseThatWasLostAfterTheHandoff) {
   }));
 }
 
+TEST_F(PausedThread, DoesNotInheritALeaseThatHasExpiredUnnoticedSinceTheHandoff) {
+  const auto options = with(&Options::local_handoffs, 1U, leased_for(500ms));
+  // A round is repeated if the machine stalls for so long that no hand-off takes place.
+  EXPECT_TRUE(eventually([&] {
+    Lock lock{servers.clients().front(), name, options};
+    lock.lock();
+    if (error_of([&] { lock.extend(1s); })) return false;
+    const auto expired_id = lock.id();
+    auto next = start_and_await_sleep([&] {
+      const std::lock_guard guard{lock};
+      EXPECT_NE(lock.id(), expired_id) << "lock() has returned without a key in Redis";
+    });
+    pause(next);
+    lock.unlock();
+    const bool was_handed_off = redis.exists(key);
+    EXPECT_TRUE(eventually([&] { return !redis.exists(key); }));
+    resume();
+    next.join();
+    return was_handed_off;
+  }));
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -1,4 +1,5 @@
 #include <chrono>
+#include <functional>
 #include <thread>
 #include <vector>
 
@@ -122,6 +123,32 @@ TEST(Gate, AdmitsAReturningWaiterOnlyOnItsNextTurn) {
     EXPECT_FALSE(gate.try_enter_queued(waiter));
     gate.leave();
     EXPECT_TRUE(gate.try_enter_queued(waiter));
+  }
+}
+
+TEST(Gate, DoesNotKeepALeavingThreadInsideBesideTheLastWaiter) {
+  struct ScriptedWaiter final : Gate::Waiter {
+    void wake() noexcept override { on_wake(); }
+    std::function<void()> on_wake;
+  };
+  // wake() runs under the gate's mutex. So a thread that leaves during wake() stops halfway, with
+  // the gate open. If that thread resumes before the last waiter enters, the round is repeated.
+  bool has_resumed_early = true;
+  for (int round = 0; has_resumed_early && round < 50; ++round) {
+    has_resumed_early = false;
+    Gate gate;
+    std::thread leaver;
+    ScriptedWaiter first, last;
+    first.on_wake = [&] {
+      leaver = start_and_await_sleep([&] { EXPECT_TRUE(gate.leave_unordered()); });
+    };
+    last.on_wake = [&] { has_resumed_early = true; };
+    ASSERT_TRUE(gate.try_enter());
+    ASSERT_FALSE(gate.enqueue(first));
+    ASSERT_FALSE(gate.enqueue(last));
+    gate.leave();
+    while (!gate.try_enter_queued(last)) std::this_thread::yield();
+    leaver.join();
   }
 }
 

@@ -165,6 +165,19 @@ TEST(ExpiringLease, IsReportedAsLostWhileItIsStillCertain) {
   EXPECT_TRUE(lease->is_lost());
 }
 
+TEST(ExpiringLease, IsNotRevivedByAReplyOnceItsHolderHasStoppedTrustingIt) {
+  const ImmediateRenewals renewals{nullptr};
+  const auto lease = begin_lease(1h);
+  renewals.renewer->track_lease(lease);
+  const auto now = Time::clock::now();
+  lease->end.on_granted(now, 1h);
+  lease->end.on_granted(now - (lease->owned_until() - now), 1h);  // the holder's time ends now
+  lease->end.on_renewal_sent(now - 1s, 1h);
+  ASSERT_FALSE(lease->owned());
+  lease->confirm_extension();
+  EXPECT_FALSE(lease->owned());
+}
+
 TEST(ExpiringLease, EndsTheRenewalOfItsWholeBatch) {
   const ImmediateRenewals renewals{[](const Leases& batch, Time deadline) {
     for (const auto& lease : batch) {
