@@ -194,5 +194,15 @@ TEST(ResentRenewal, IsNotConfirmedByTheReplyForAnotherLockOfItsBatch) {
   EXPECT_NE(one.owns_lock(), other.owns_lock());
 }
 
+TEST(QuorumLeaseRequests, CountFromBeforeTheyWereSent) {
+  QuorumServers nodes{3};
+  Proxies proxies{nodes};
+  QuorumLock lock{proxies.clients("connect_timeout=1m&command_timeout=1m"), "name", leased_for(1h)};
+  const auto delay = 100ms;
+  proxies.each([&](Proxy& proxy) { proxy.delay_replies(delay); });
+  lock.lock();
+  EXPECT_LE(lock.expires_at(), steady_clock::now() - delay + certain(1h) + clock_error);
+}
+
 }  // namespace
 }  // namespace redis_lock_test

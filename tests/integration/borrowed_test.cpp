@@ -418,5 +418,18 @@ TEST(BorrowedContextWithoutEcho, IsRefusedAndUnchanged) {
   EXPECT_STREQ(static_cast<redisReply*>(reply.get())->str, "PONG");
 }
 
+TEST(BorrowedLock, CannotReleaseTheLockOfItsSuccessor) {
+  const RedisServer server;
+  const auto context = connect_hiredis(server.endpoint());
+  Lock former{context.get(), "name", leased_for(1h)}, next{context.get(), "name", leased_for(1h)};
+  former.lock();
+  next.reset();
+  next.lock();
+  std::error_code error;
+  former.unlock(error);
+  EXPECT_EQ(error, errc::lease_lost);
+  EXPECT_EQ(next.owner(), next.id());
+}
+
 }  // namespace
 }  // namespace redis_lock_test

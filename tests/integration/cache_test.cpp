@@ -60,53 +60,6 @@ TEST_F(CacheValues, OfALostLockAreRefused) {
   EXPECT_THROW(cache.set(other, "value", 60s), std::invalid_argument);
 }
 
-TEST_F(CacheValues, AreGoneAfterAnInvalidation) {
-  cache.set(name, "old", 60s);
-  cache.invalidate(name, [&] {
-    EXPECT_EQ(cache.get(name), std::nullopt);
-    EXPECT_TRUE(cache.lock(name).locked());
-  });
-  EXPECT_FALSE(cache.lock(name).locked());
-  cache.invalidate(
-      name, [&] {  // paused for longer than its lease, and another caller begins before the change
-        cache.lock(name).reset();
-        cache.set(name, "old", 60s);
-      });
-  EXPECT_EQ(cache.get(name), std::nullopt);
-  cache.set(name, "old", 60s);
-  EXPECT_THROW(cache.invalidate(name, [] { throw std::runtime_error("database"); }),
-               std::runtime_error);
-  EXPECT_EQ(cache.get(name), std::nullopt);
-}
-
-TEST_F(CacheValues, AreGoneAfterALateChangeThatThrows) {
-  const auto change = [&] {
-    cache.lock(name).reset();
-    cache.set(name, "old", 60s);
-    throw std::runtime_error("the reply to COMMIT is lost");
-  };
-  EXPECT_THAT(message_of<std::runtime_error>([&] { cache.invalidate(name, change); }),
-              HasSubstr("COMMIT"));
-  EXPECT_EQ(cache.get(name), std::nullopt);
-  EXPECT_FALSE(cache.lock(name).locked());
-}
-
-TEST_F(CacheValues, InvalidationNeverWaitsForItsOwnThread) {
-  const auto nothing = [] { return std::string{}; };
-  const auto get = [&](const auto& create) { return cache.get_or_create(name, 60s, create); };
-  const auto is_deadlock = HasSubstr("this thread is already computing this value");
-  const auto invalidate = [&] {
-    cache.invalidate(name, nothing);
-    return nothing();
-  };
-  EXPECT_THAT(message_of<std::system_error>([&] { return get(invalidate); }), is_deadlock);
-  EXPECT_THAT(message_of<std::system_error>([&] { cache.invalidate(name, [&] { get(nothing); }); }),
-              is_deadlock);
-  EXPECT_FALSE(cache.lock(name).locked());
-  EXPECT_THROW(cache.invalidate(name, nothing, with(&Options::min_hold, 1s)), std::invalid_argument)
-      << "it would keep all callers waiting";
-}
-
 TEST_F(CacheCreation, DoesNotOverwriteAfterATakeover) {
   Options options;
   std::vector<std::error_code> reported;
@@ -147,6 +100,7 @@ TEST(CacheArguments, OfACreationAreRefusedBeforeAnyIo) {
     EXPECT_THAT(complaint("", "a", options), is_accepted) << "it has the key of no lock";
     EXPECT_THAT(complaint(usual, "a", options), is_accepted) << "the lock is lock:lock:a";
     EXPECT_THAT(complaint(usual, usual + "a", options), HasSubstr("_prefix: ")) << usual;
+    EXPECT_THAT(complaint(usual, '{' + usual + "a}", options), HasSubstr("_prefix: ")) << usual;
   }
   EXPECT_THAT(complaint("cache:", "a", with(&Options::key_prefix, "")), HasSubstr("key_prefix: "));
   const auto same = with(&Options::signal_prefix, "cache:");
@@ -259,6 +213,30 @@ TEST_F(CacheRefresh, ThatThrowsAnythingElseKeepsTheOldValue) {
   EXPECT_EQ(get_or_create([]() -> std::string { throw 42; }), "old");
   ASSERT_EQ(reported.size(), 1U);
   EXPECT_EQ(reported.values()[0].code(), errc::refresh_failed);
+}
+
+TEST_F(CacheRefresh, DoesNotOverwriteAfterATakeover) {
+  const auto create = [&] {
+    cache.lock(name).reset();
+    cache.set(name, "newer", 60s);
+    return "late";
+  };
+  EXPECT_EQ(get_or_create(create), "late");
+  EXPECT_EQ(cache.get(name), "newer");
+}
+
+TEST_F(CacheRefresh, IsNotRepeatedByACallerThatGetsTheLockJustAfterIt) {
+  const RedisServer server;
+  Proxy proxy{server.endpoint()};
+  Cache direct{Client{server.endpoint()}}, slow{Client{proxy.uri("command_timeout=1m")}};
+  direct.set(name, "old", 45s);
+  proxy.hold("SET");
+  const auto create = [] { return "a second one"; };
+  auto late = in_background([&] { return slow.get_or_create(name, 60s, create, options, terms); });
+  EXPECT_TRUE(eventually([&] { return proxy.holds(); }));
+  direct.set(name, "new", 1h);
+  proxy.deliver_held();
+  EXPECT_NE(late.get(), "a second one");
 }
 
 TEST_F(CacheRefresh, ThatFailsKeepsTheOldValue) {

@@ -6,6 +6,7 @@
 #include <stdexcept>
 #include <stop_token>
 
+#include "support/await_sleep.hpp"
 #include "support/integration.hpp"
 #include "support/proxy.hpp"
 
@@ -298,6 +299,7 @@ TEST_F(LeaderStop, ByTheFunctionEndsTheTermPermanently) {
   SyncLog<bool> stopped;
   const auto stop = [&](std::stop_token end, std::uint64_t) {
     made.get_future().get()->request_stop();
+    EXPECT_TRUE((Lock{client, name}.locked())) << "the function is still running";
     stopped.add(end.stop_requested());
   };
   Leader leader{client, name, stop, reported()};
@@ -506,6 +508,34 @@ TEST_F(LeaderElection, ReportsAnInstanceWithTheSameId) {
   Leader second{client, name, leading(), options, [&](const std::string& id) { others.add(id); }};
   EXPECT_TRUE(eventually([&] { return others.size() == 1; }));
   EXPECT_THAT(others.values(), ElementsAre("replica"));
+}
+
+TEST_F(LeaderTerm, KeepsItsLockUntilTheFunctionReturnsHoweverItIsEnded) {
+  enum class Ending { stepping_aside, stop_request, destruction };
+  for (const auto ending : {Ending::stepping_aside, Ending::stop_request, Ending::destruction}) {
+    std::atomic<bool> has_begun{false};
+    const auto lead = [&](std::stop_token end, std::uint64_t) {
+      has_begun = true;
+      until_stopped(end);
+      await_sleep();  // the thread that ends the term now waits for this function
+      EXPECT_TRUE(redis.exists(key)) << "ending " << static_cast<int>(ending);
+    };
+    Leader leader{client, name, lead};
+    ASSERT_TRUE(eventually([&] { return has_begun.load(); }));
+    if (ending == Ending::stepping_aside) leader.set_eligible(false);
+    if (ending == Ending::stop_request) leader.request_stop();
+  }
+}
+
+TEST_F(LeaderElection, BeginsNoTermForACandidateThatStepsAsideWhileItWaits) {
+  held_by_somebody();
+  Leader leader{client, name, leading(), reported()};
+  for (const bool is_eligible : {true, false, true}) {
+    leader.set_eligible(is_eligible);
+    ASSERT_TRUE(are_waiting(is_eligible ? 1 : 0));
+  }
+  EXPECT_THAT(terms.values(), IsEmpty());
+  EXPECT_THAT(messages.values(), IsEmpty());
 }
 
 }  // namespace

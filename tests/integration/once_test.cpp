@@ -106,6 +106,20 @@ TEST_F(CallOnce, ExceptionPassesTheTurnOn) {
   EXPECT_EQ(ran, 1);
 }
 
+TEST_F(CallOnce, TryDoesNotRepeatARunThatEndsJustBeforeItGetsTheLock) {
+  const RedisServer server;
+  Proxy proxy{server.endpoint()};
+  const Client slow{proxy.uri("command_timeout=1m")};
+  EXPECT_FALSE((Lock{slow, name}.locked()));  // connects
+  proxy.hold(2);                              // the attempt that follows the read of the marker
+  auto late = in_background([&] { return try_call_once(slow, name, 60s, counting); });
+  EXPECT_TRUE(eventually([&] { return proxy.holds(); }));
+  EXPECT_TRUE(call_once(Client{server.endpoint()}, name, 60s, counting));
+  proxy.deliver_held();
+  EXPECT_FALSE(late.get());
+  EXPECT_EQ(ran, 1);
+}
+
 TEST_F(CallOnce, MarkerLivesForThePeriod) {
   EXPECT_TRUE(call(with(&Options::id_prefix, "host:1:")));
   EXPECT_THAT(redis.string("GET", marker).value_or(""), ::testing::StartsWith("host:1:"));

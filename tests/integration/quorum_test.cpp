@@ -3,6 +3,8 @@
 
 #include <stdexcept>
 
+#include <redis_lock/detail/quorum/majority.hpp>
+
 #include "support/await_sleep.hpp"
 #include "support/integration.hpp"
 #include "support/quorum.hpp"
@@ -159,6 +161,25 @@ TEST_F(QuorumExtending, GivesANewLeaseOnEachNode) {
   EXPECT_THROW(lock.extend(redis_lock::no_expiry), std::invalid_argument);
 }
 
+TEST(QuorumRenewals, InOneBatchEachHaveTheirOwnResult) {
+  struct RenewableLock : QuorumLock {
+    using QuorumLock::QuorumLock;
+    void renew_all_locks() { state().backend().renewer()->renew_all_now(); }
+  };
+  QuorumServers nodes{3};
+  const auto clients = nodes.clients();
+  const auto options = renewed_for(1h);
+  RenewableLock first{clients, "a", options}, lost{clients, "b", options},
+      last{clients, "c", options};
+  for (auto* const lock : {&first, &lost, &last}) lock->lock();
+  for (std::size_t i = 0; i < nodes.size(); ++i)
+    Redis{nodes.server(i).uri()}.command("SET", "lock:b", "another");
+  const auto end = last.expires_at();
+  first.renew_all_locks();
+  EXPECT_TRUE(eventually([&] { return !lost.owns_lock(); }));
+  EXPECT_TRUE(eventually([&] { return first.expires_at() > end && last.expires_at() > end; }));
+}
+
 TEST_F(QuorumExtending, AssumesTheShorterLeaseAfterANotExpirableError) {
   QuorumLock lock{clients, name, leased_for(60s)};
   ASSERT_TRUE(nodes.hold_on_all(lock));
@@ -184,7 +205,7 @@ class QuorumBadInput : public ::testing::Test {
 TEST_F(QuorumBadInput, OfTheNodesIsNamed) {
   for (const int count : {0, 1, 2})
     EXPECT_THAT(complaint(clients(count)), HasSubstr("there must be three nodes or more"));
-  EXPECT_THAT(complaint(clients(4)), HasSubstr("must be odd"));
+  for (const int count : {4, 6}) EXPECT_THAT(complaint(clients(count)), HasSubstr("must be odd"));
   EXPECT_EQ(complaint(clients(5)), "");
   auto copies = clients(3);
   copies[2] = copies[0];

@@ -384,15 +384,31 @@ TEST_F(AMultiLock, HasOneDeadlineAndHoldsNothingAfterIt) {
   EXPECT_FALSE(is_held(a) || is_held(b));
 }
 
+TEST_F(AMultiLock, HoldsAllItsLocksAfterARestartAtAnyOfThem) {
+  for (const auto& busy : {b, c}) {
+    Lock rival{test_uri(), busy};
+    rival.lock();
+    const Client own{test_uri()};
+    MultiLock locks{own, {a, b, c}, impatient()};
+    auto all = in_background([&] { return locks.try_lock_for(soon); });
+    EXPECT_TRUE(eventually([&] { return own.stats().released > 0; }));
+    rival.unlock();
+    EXPECT_TRUE(all.get());
+    EXPECT_TRUE(is_held(a) && is_held(b) && is_held(c));
+  }
+}
+
 TEST_F(AMultiLock, ReportsTheLossOfAnyLock) {
-  MultiLock locks{client, {a, b}};
-  ASSERT_TRUE(locks.try_lock());
-  redis.command("DEL", "lock:" + b);
-  EXPECT_EQ(error_of([&] { locks.at(b).extend(); }), errc::lease_lost);
-  EXPECT_FALSE(locks.owns_lock());
-  EXPECT_EQ(error_of([&] { locks.throw_if_lost(); }), errc::lease_lost);
-  locks.unlock();
-  EXPECT_FALSE(is_any_held());
+  MultiLock locks{client, {a, b, c}};
+  for (auto& lost : locks) {
+    ASSERT_TRUE(locks.try_lock());
+    redis.command("DEL", "lock:" + lost.name());
+    EXPECT_EQ(error_of([&] { lost.extend(); }), errc::lease_lost);
+    EXPECT_FALSE(locks.owns_lock());
+    EXPECT_EQ(error_of([&] { locks.throw_if_lost(); }), errc::lease_lost);
+    locks.unlock();
+    EXPECT_FALSE(is_any_held());
+  }
 }
 
 TEST_F(AMultiLock, KeepsAllItsLocksUsableWhileItsDestructorWaitsForACallback) {

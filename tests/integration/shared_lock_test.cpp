@@ -57,6 +57,8 @@ TEST_F(SharedLocking, ThrowIfLostChecksTheLockOfTheCallingThread) {
   EXPECT_FALSE(reported());
   EXPECT_EQ(in_background(reported).get(), errc::not_owned);
   EXPECT_TRUE(eventually([&] { return reported() == errc::lease_lost; }));
+  EXPECT_FALSE(used.reset("nobody"));
+  EXPECT_EQ(reported(), errc::lease_lost) << "the lost read lock still belongs to this thread";
   used.unlock_shared();
   used.lock();
   EXPECT_FALSE(reported());
@@ -285,6 +287,25 @@ TEST_F(SharedLocking, DoesNotLetAThreadUnlockTheReadLockOfAnotherRunningThread) 
   EXPECT_TRUE(shared_lock.owns_lock_shared());
   EXPECT_FALSE((SharedLock{client, name}.try_lock()));
   shared_lock.unlock_shared();
+}
+
+TEST_F(SharedLocking, ProtectsTheReadLockOfAThreadThatFollowsAnEndedReader) {
+  std::thread{[&] { const std::shared_lock guard{lock}; }}.join();
+  const std::shared_lock guard{lock};
+  std::error_code error;
+  std::thread{[&] { lock.unlock_shared(error); }}.join();
+  EXPECT_EQ(error, errc::not_owned);
+  EXPECT_FALSE(other.try_lock());
+}
+
+TEST_F(SharedLocking, KeepsTheReadLockOfAnEndedThreadWhileAnotherReaderComesAndGoes) {
+  std::shared_lock<SharedLock> moved;
+  std::thread{[&] { moved = std::shared_lock{lock}; }}.join();
+  const auto moved_ids = ids_in(redis, shared.readers);
+  ASSERT_TRUE(lock.try_lock_shared());
+  EXPECT_EQ(readers(), 2);
+  lock.unlock_shared();
+  EXPECT_EQ(ids_in(redis, shared.readers), moved_ids);
 }
 
 }  // namespace

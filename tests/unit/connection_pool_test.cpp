@@ -6,6 +6,7 @@
 
 #include <redis_lock/detail/pool/connection_pool.hpp>
 #include <redis_lock/detail/pool/connector.hpp>
+#include <redis_lock/detail/pool/release_sender.hpp>
 
 #include "socket_pair.hpp"
 #include "support/eventually.hpp"
@@ -335,6 +336,25 @@ TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
   pool.give_back(std::move(connection));
   sockets.back().peer_closes();
   EXPECT_TRUE(eventually([&] { return (void)pool.maintain(), resent.first() != nullptr; }));
+}
+
+TEST_F(PoolRules, TheReservedConnectionDoesNotCountTowardsTheIdleLimit) {
+  Reservations reservations;
+  IdleConnections idle{1};
+  auto connection = open_working();
+  auto& reserved = *connection;
+  (void)reservations.reserve(reserved);
+  idle.add({std::move(connection), Time::clock::now()});
+  idle.add({open_working(), Time::clock::now()});
+  EXPECT_TRUE(idle.take([](const Connection& one) { return !one.is_reserved(); }).connection);
+  reservations.forget(reserved);
+}
+
+TEST_F(PoolRules, AFailedSendRequeuesNothingIfAnotherThreadHasTakenTheReleases) {
+  ReleaseQueue queue;
+  ReleaseDriver driver{queue, connector->topology(), 0};
+  driver.requeue_unfinished(reply_timeout_failure());
+  EXPECT_EQ(driver.begin(*open_working()).action, Step::Action::done);
 }
 
 #if defined(REDIS_LOCK_TEST_INVARIANTS) && !defined(_WIN32)

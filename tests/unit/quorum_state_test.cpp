@@ -62,6 +62,21 @@ TEST(MajorityRules, DoNotCountTheLateGrantOfAnAbandonedId) {
   EXPECT_TRUE(rule.try_acquire(start));
 }
 
+TEST(MajorityRules, DoNotCountAnAbandonedKeyEvenIfItsExtensionSucceeds) {
+  const Time start{1s};
+  const NodeRequest set{NodeRequest::Kind::set, "id", start, 3s};
+  const NodeRequest extension{NodeRequest::Kind::extend, "id", start, 3s};
+  redis_lock::detail::MajorityRule rule{3};
+  for (const std::size_t node : {0U, 1U}) {
+    rule.on_sent(node, set);
+    EXPECT_TRUE(rule.on_reply(node, set, true, start));
+  }
+  rule.on_sent(1, extension);
+  rule.key(1).forget();
+  EXPECT_FALSE(rule.on_reply(1, extension, true, start));
+  EXPECT_FALSE(rule.try_acquire(start));
+}
+
 TEST(MajorityRules, DoNotTakeALateExtensionForTheReplyToARelease) {
   const Time start{1s};
   const NodeRequest extension{NodeRequest::Kind::extend, "id", start, 3s};
@@ -137,6 +152,22 @@ TEST_F(QuorumStates, CountAJoiningNodeOnlyAfterAMajorityIsConfirmedAgain) {
   EXPECT_FALSE(leases.majority_result()) << "another node may lose the key";
   answer(1, leases.take_request(1, start + 2300ms), gone, start + 2301ms);
   EXPECT_EQ(leases.majority_result(), ScriptResult::gone);
+}
+
+TEST_F(QuorumStates, GainNoTimeFromAnExtensionThatANodeRefuses) {
+  const auto end = leases.rule().held_until();
+  leases.start_extension(1h, start + 100ms);
+  leases.on_failure(0, leases.take_request(0, start + 100ms), /*is_refusal=*/true, start + 101ms);
+  answer(1, leases.take_request(1, start + 100ms), grant, start + 101ms);
+  EXPECT_EQ(leases.rule().held_until(), end);
+}
+
+TEST_F(QuorumStates, DoNotRegainALostMajorityBySettingAKeyAgain) {
+  leases.start_extension(3s, start + 100ms);
+  leases.on_reply(0, leases.take_request(0, start + 100ms), gone, start + 101ms);
+  leases.on_reply(0, leases.take_request(0, start + 102ms), grant, start + 103ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::gone)
+      << "another holder may have come and gone";
 }
 
 TEST_F(QuorumStates, AreCappedByAnExtensionThatMayStillRun) {
