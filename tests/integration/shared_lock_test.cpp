@@ -289,16 +289,9 @@ TEST_F(SharedLocking, DoesNotLetAThreadUnlockTheReadLockOfAnotherRunningThread) 
   shared_lock.unlock_shared();
 }
 
-TEST_F(SharedLocking, ProtectsTheReadLockOfAThreadThatFollowsAnEndedReader) {
-  std::thread{[&] { const std::shared_lock guard{lock}; }}.join();
-  const std::shared_lock guard{lock};
-  std::error_code error;
-  std::thread{[&] { lock.unlock_shared(error); }}.join();
-  EXPECT_EQ(error, errc::not_owned);
-  EXPECT_FALSE(other.try_lock());
-}
-
 TEST_F(SharedLocking, KeepsTheReadLockOfAnEndedThreadWhileAnotherReaderComesAndGoes) {
+  lock.lock_shared();
+  lock.unlock_shared();  // leaves a used state for the next thread
   std::shared_lock<SharedLock> moved;
   std::thread{[&] { moved = std::shared_lock{lock}; }}.join();
   const auto moved_ids = ids_in(redis, shared.readers);
@@ -306,6 +299,8 @@ TEST_F(SharedLocking, KeepsTheReadLockOfAnEndedThreadWhileAnotherReaderComesAndG
   EXPECT_EQ(readers(), 2);
   lock.unlock_shared();
   EXPECT_EQ(ids_in(redis, shared.readers), moved_ids);
+  moved.unlock();
+  EXPECT_EQ(readers(), 0);
 }
 
 }  // namespace

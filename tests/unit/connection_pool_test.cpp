@@ -339,15 +339,13 @@ TEST_F(PoolRules, AReleaseSurvivesARefusalAndABrokenConnection) {
 }
 
 TEST_F(PoolRules, TheReservedConnectionDoesNotCountTowardsTheIdleLimit) {
-  Reservations reservations;
   IdleConnections idle{1};
   auto connection = open_working();
-  auto& reserved = *connection;
-  (void)reservations.reserve(reserved);
+  connection->set_duty(Connection::Duty::reserved);
   idle.add({std::move(connection), Time::clock::now()});
   idle.add({open_working(), Time::clock::now()});
   EXPECT_TRUE(idle.take([](const Connection& one) { return !one.is_reserved(); }).connection);
-  reservations.forget(reserved);
+  idle.for_each([](Connection& one) { one.set_duty(Connection::Duty::none); });
 }
 
 TEST_F(PoolRules, AFailedSendRequeuesNothingIfAnotherThreadHasTakenTheReleases) {
