@@ -206,5 +206,28 @@ TEST_F(PausedThread, DoesNotInheritALeaseThatHasExpiredUnnoticedSinceTheHandoff)
   }));
 }
 
+TEST_F(PausedThread, LearnsThatAQuorumHasConfirmedItsExtensionTooLate) {
+  RoleServers nodes{Role::quorum, name};
+  Proxies proxies{nodes};
+  QuorumLock lock{proxies.clients("command_timeout=1m"), name, leased_for(1h)};
+  lock.lock();
+  lock.extend();  // loads the script
+  proxies.each([](Proxy& proxy) { proxy.pause(); });
+  std::atomic<bool> may_end{false};
+  std::thread extension{[&] {
+    EXPECT_THROW(lock.extend(expiring_lease), Error);
+    EXPECT_TRUE(eventually([&] { return may_end.load(); }));  // pause() needs a running thread
+  }};
+  EXPECT_TRUE(eventually([&] { return lock.expires_at() < steady_clock::now() + 200ms; }));
+  pause(extension);
+  std::this_thread::sleep_for(expiring_lease);
+  proxies.each([](Proxy& proxy) { proxy.resume(); });
+  std::this_thread::sleep_for(200ms);  // lets the background thread read the replies
+  may_end = true;
+  resume();
+  extension.join();
+  EXPECT_FALSE(lock.owns_lock());
+}
+
 }  // namespace
 }  // namespace redis_lock_test
