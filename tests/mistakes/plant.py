@@ -123,7 +123,7 @@ def insert_after(pattern: str, addition: str, text: str) -> str:
 
 
 def with_listener(cmake_lists: str) -> str:
-    return insert_after(r'find_package\(GTest .*\n',
+    return insert_after(r'include\(GoogleTest\)\n',
                         'target_sources(GTest::gtest_main INTERFACE mistakes/listener.cpp)\n',
                         cmake_lists)
 
