@@ -209,7 +209,9 @@ TEST_F(PausedThread, DoesNotInheritALeaseThatHasExpiredUnnoticedSinceTheHandoff)
 TEST_F(PausedThread, LearnsThatAQuorumHasConfirmedItsExtensionTooLate) {
   RoleServers nodes{Role::quorum, name};
   Proxies proxies{nodes};
-  QuorumLock lock{proxies.clients("command_timeout=1m"), name, leased_for(1h)};
+  auto options = renewed_for(1h);
+  options.max_hold = 1ms;
+  QuorumLock lock{proxies.clients("command_timeout=1m"), name, options};
   lock.lock();
   lock.extend();  // loads the script
   proxies.each([](Proxy& proxy) { proxy.pause(); });
@@ -227,6 +229,7 @@ TEST_F(PausedThread, LearnsThatAQuorumHasConfirmedItsExtensionTooLate) {
   resume();
   extension.join();
   EXPECT_FALSE(lock.owns_lock());
+  EXPECT_EQ(lock.loss_reason(), redis_lock::LossReason::max_hold);
 }
 
 }  // namespace
