@@ -1,4 +1,5 @@
 #include "support/integration.hpp"
+#include "support/role.hpp"
 
 namespace redis_lock_test {
 namespace {
@@ -35,6 +36,19 @@ TEST_F(DeferredUnlock, IsFinishedByTheDestructorOfTheClient) {
     lock.unlock();
   }
   EXPECT_EQ(reports, 1);
+}
+
+TEST_F(DeferredUnlock, ReportsWhetherTheKeyWasGoneOrTaken) {
+  using redis_lock::LossReason;
+  for (const auto reason : {LossReason::gone, LossReason::taken}) {
+    Lock lock{client, name, deferred(leased_for(1h))};
+    lock.lock();
+    redis.command("DEL", key);
+    if (reason == LossReason::taken) held_by_somebody();
+    lock.unlock();
+    EXPECT_TRUE(eventually([&] { return lock.loss_reason() != LossReason::none; }));
+    EXPECT_EQ(lock.loss_reason(), reason);
+  }
 }
 
 TEST_F(DeferredUnlock, ReportsAnExpiredLeaseAlthoughRedisStillHasTheKey) {
@@ -251,20 +265,23 @@ TEST_F(DeferredUnlock, IsReportedOnceIfThatReportDestroysTheLock) {
 }
 
 TEST_F(DeferredUnlock, KeepsMinHoldIfTheNextAttemptOvertakesIt) {
-  Proxy proxy{redis_lock::Endpoint::parse(test_uri())};
-  const Client delayed{proxy.uri("command_timeout=1m")};
-  Lock lock{delayed, name, deferred(with(&Options::min_hold, 1h, leased_for(1h)))};
-  lock.lock();
-  proxy.hold("EVAL");
-  lock.unlock();
-  // Occupies the connection of the release, so that the attempt takes another one.
-  auto query = in_background([&] { return Lock{delayed, name}.locked(); });
-  EXPECT_TRUE(eventually([&] { return proxy.seen("GET") == 1; }));
-  auto attempt = in_background([&] { return lock.try_lock(); });
-  (void)attempt.wait_for(soon);
-  proxy.deliver_held();
-  EXPECT_FALSE(attempt.get());
-  EXPECT_TRUE(query.get());
+  for (const auto role : {Role::lock, Role::writer, Role::permit}) {
+    SCOPED_TRACE(name_of(role));
+    Proxy proxy{redis_lock::Endpoint::parse(test_uri())};
+    const Client delayed{proxy.uri("command_timeout=1m")};
+    LockActor user{role, delayed, name, deferred(with(&Options::min_hold, 1h, leased_for(1h)))};
+    user.acquire();
+    proxy.hold("EVAL");
+    user.unlock();
+    // Occupies the connection of the release, so that the attempt takes another one.
+    auto query = in_background([&] { return Lock{delayed, name}.locked(); });
+    EXPECT_TRUE(eventually([&] { return proxy.seen("GET") == 1; }));
+    auto attempt = in_background([&] { return user.try_once(); });
+    (void)attempt.wait_for(soon);
+    proxy.deliver_held();
+    EXPECT_FALSE(attempt.get());
+    EXPECT_TRUE(query.get()) << "the Lock of the first round is still within its min_hold";
+  }
 }
 
 }  // namespace

@@ -105,6 +105,13 @@ TEST_P(AnyLockInRedis, IsResetOnlyForTheExactNameOfItsHolder) {
   }
 }
 
+TEST_P(AnyLockInRedis, IsNotResetForAPatternThatMatchesItsHolder) {
+  acquire(own_id);
+  for (const auto* const pattern : {"w.rker", "work.*", "work*", "worke?", "[w]orker", "%a+"})
+    EXPECT_FALSE(reset(pattern)) << pattern;
+  EXPECT_THAT(holders(), ElementsAre(own_id));
+}
+
 TEST_P(AnyLockInRedis, IsNeitherTakenNorChangedByAProbe) {
   probe(ProbeMode::wake_first);
   EXPECT_THAT(holders(), IsEmpty());

@@ -167,6 +167,16 @@ TEST_F(Guarded, SetStoresWithOrWithoutExpiry) {
   EXPECT_EQ(redis.integer("PTTL", data), -1);
 }
 
+TEST_F(Guarded, RefusalEndsAHoldWithoutExpiry) {
+  Lock endless{client, name, leased_for(redis_lock::no_expiry)};
+  endless.lock();
+  redis.command("SET", key, "somebody");
+  EXPECT_EQ(error_of([&] { endless.guarded_set(data, "value"); }), errc::lease_lost);
+  EXPECT_FALSE(endless.owns_lock());
+  EXPECT_LT(endless.expires_at(), steady_clock::now() + clock_error);
+  EXPECT_EQ(error_of([&] { endless.throw_if_lost(); }), errc::lease_lost);
+}
+
 TEST_F(Guarded, OnceRunsOnceAndReturnsTheSameReply) {
   const auto done = data + ":done";
   int line = 0;

@@ -148,6 +148,19 @@ TEST_F(LocalHandoffs, DoNotPassOnALostLock) {
   EXPECT_TRUE(reported);
 }
 
+TEST_F(LocalHandoffs, DoNotPassOnALostLockWithoutExpiry) {
+  Lock lock{client, name, handing_on(1000, leased_for(redis_lock::no_expiry))};
+  lock.lock();
+  auto next = start_and_await_sleep([&] {
+    const std::lock_guard guard{lock};
+    EXPECT_EQ(lock.owner(), lock.id());
+  });
+  redis.integer("DEL", key);
+  EXPECT_EQ(error_of([&] { return lock.guarded_eval("return 1"); }), errc::lease_lost);
+  lock.unlock();
+  next.join();
+}
+
 TEST_F(LocalHandoffs, DoNotGoPastMaxHold) {
   auto options = handing_on(std::numeric_limits<unsigned>::max(), renewed_for(60s));
   options.max_hold = 100ms;

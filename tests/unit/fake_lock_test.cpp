@@ -214,6 +214,24 @@ TEST_F(FakeLocks, TokensIncreaseWithEachAcquisition) {
   EXPECT_EQ(error_of([&] { return lock->fencing_token(); }), errc::not_owned);
 }
 
+TEST_F(FakeLocks, TokensKeepIncreasingAfterAResetOrALoss) {
+  const auto first = make({.fencing = true}), second = make({.fencing = true});
+  first->lock();
+  EXPECT_TRUE(other->reset());
+  second->lock();
+  EXPECT_GT(second->fencing_token(), first->fencing_token());
+  first->unlock();
+  second->lose();
+  first->lock();
+  EXPECT_GT(first->fencing_token(), second->fencing_token());
+}
+
+TEST_F(FakeLocks, GiveNoTokenToAHolderWithoutFencing) {
+  make({.fencing = true})->lock();
+  lock->lock();
+  EXPECT_EQ(error_of([&] { return lock->fencing_token(); }), errc::not_owned);
+}
+
 TEST_F(FakeLocks, StopEndsAWait) {
   std::vector<EndedWait::Kind> ended;
   Options options;
@@ -325,6 +343,16 @@ TEST_F(FakeLocks, ProtectTheNextHolderFromAFormerOne) {
   expect_loss_to_spare_the_other();
 }
 
+TEST_F(FakeLocks, WithTheSameIdDoNotFreeEachOther) {
+  const auto first = make({.id = "worker"}), second = make({.id = "worker"});
+  first->lock();
+  EXPECT_FALSE(second->try_lock());
+  EXPECT_TRUE(other->reset()) << "the refused attempt has freed the lock";
+  second->lock();
+  first->unlock();
+  EXPECT_FALSE(other->try_lock()) << "the former holder has freed the lock";
+}
+
 TEST_F(FakeLocks, AreResetOnlyForTheExactNameOfTheHolder) {
   const auto named = make({.id = "worker-12"});
   named->lock();
@@ -343,9 +371,33 @@ TEST_F(FakeLocks, ExpireWhenTheirLatestExtensionEnds) {
   EXPECT_FALSE(fixed->owns_lock());
 }
 
+TEST_F(FakeLocks, StayHeldForAnExtensionBeyondTheirUsualLease) {
+  const auto brief = make(Options::fixed_lease(20ms));
+  ASSERT_TRUE(eventually([&] {  // repeats if the machine stalls for the whole lease
+    brief->lock();
+    return !error_of([&] { brief->extend(1h); });
+  }));
+  EXPECT_FALSE(other->try_lock_for(40ms));
+}
+
 TEST_F(FakeLocks, OnAnotherPortAreIndependent) {
   lock->lock();
   EXPECT_TRUE((FakeLock{Client{"redis://nowhere.invalid:6380"}, name}.try_lock()));
+}
+
+TEST_F(FakeLocks, OnTwoMastersOfTheSameSentinelsAreIndependent) {
+  const auto options = Options::fixed_lease(1h);  // starts no thread that would watch the Sentinels
+  FakeLock first{"redis+sentinel://nowhere.invalid/first", name, options};
+  first.lock();
+  EXPECT_TRUE((FakeLock{"redis+sentinel://nowhere.invalid/second", name, options}.try_lock()));
+  EXPECT_FALSE((FakeLock{"redis+sentinel://nowhere.invalid/first", name, options}.try_lock()));
+}
+
+TEST_F(FakeLocks, InANamespaceExcludeALockWithTheEquivalentPrefix) {
+  FakeLock inside{"redis://nowhere.invalid?namespace=shop", name};
+  inside.lock();
+  EXPECT_FALSE(make({.key_prefix = "shop:lock:"})->try_lock());
+  EXPECT_TRUE(lock->try_lock());
 }
 
 TEST_F(FakeLocks, AreHandedOffExactlyAsOftenAsConfigured) {

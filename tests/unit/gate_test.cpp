@@ -112,10 +112,12 @@ TEST(Gate, StaysUsableWhenTimeoutsRaceWithHandoffs) {
   EXPECT_TRUE(gate.try_enter()) << "it was left to somebody who is gone";
 }
 
+struct PollingWaiter final : Gate::Waiter {
+  void wake() noexcept override {}
+};
+
 TEST(Gate, AdmitsAReturningWaiterOnlyOnItsNextTurn) {
-  struct PollingWaiter final : Gate::Waiter {
-    void wake() noexcept override {}
-  } waiter;
+  PollingWaiter waiter;
   Gate gate;
   ASSERT_TRUE(gate.try_enter());
   for (int turn = 0; turn < 2; ++turn) {
@@ -124,6 +126,16 @@ TEST(Gate, AdmitsAReturningWaiterOnlyOnItsNextTurn) {
     gate.leave();
     EXPECT_TRUE(gate.try_enter_queued(waiter));
   }
+}
+
+TEST(Gate, ClosesAfterAWaiterThatEntersAsItGivesUp) {
+  PollingWaiter waiter;
+  Gate gate;
+  ASSERT_TRUE(gate.try_enter());
+  ASSERT_FALSE(gate.enqueue(waiter));
+  ASSERT_TRUE(gate.leave_unordered());
+  EXPECT_TRUE(gate.dequeue(waiter));
+  EXPECT_FALSE(gate.try_enter());
 }
 
 TEST(Gate, DoesNotKeepALeavingThreadInsideBesideTheLastWaiter) {

@@ -1,3 +1,4 @@
+#include <atomic>
 #include <chrono>
 #include <functional>
 #include <future>
@@ -5,6 +6,7 @@
 #include <system_error>
 #include <thread>
 #include <utility>
+#include <vector>
 
 #include <gtest/gtest.h>
 
@@ -17,6 +19,7 @@
 #include <redis_lock/event.hpp>
 #include <redis_lock/options.hpp>
 
+#include "support/await_sleep.hpp"
 #include "support/eventually.hpp"
 #include "support/immediate_renewals.hpp"
 
@@ -80,6 +83,22 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
   EXPECT_FALSE(later->is_lost());
 }
 
+TEST(FormerMaster, HasItsLastRenewalRepeatedAtOnce) {
+  auto next_result = ScriptResult::ok;  // only the former master still has the key
+  const ImmediateRenewals renewals{[&](const Leases& batch, Time) {
+    batch.front()->latest_renewal = {std::exchange(next_result, ScriptResult::gone)};
+  }};
+  const auto lease = begin_lease(1h);
+  lease->extra_renewal_at = Time::clock::now();
+  renewals.renewer->track_lease(lease);
+  renewals.renewer->advance();  // the renewal stays in flight until the loop starts
+  const auto sent_by = Time::clock::now();
+  ASSERT_TRUE(eventually([&] { return Time::clock::now() > sent_by; }));
+  renewals.renewer->renew_all_now();
+  renewals.renewer->start();
+  EXPECT_TRUE(eventually([&] { return lease->is_lost(); }));
+}
+
 TEST(HeldTime, IsNeverNegative) {
   Lease lease{1s};
   const auto now = Time::clock::now();
@@ -130,6 +149,26 @@ TEST(FailedRenewal, ThatWasCutOffKeepsTheEarlierReason) {
   EXPECT_GE(failures, 3);
   EXPECT_EQ(lease->latest_renewal_failure()->text, refusal.what())
       << "not what the end of the lease cut";
+}
+
+TEST(FailedRenewal, IsNotBlamedForALossAfterItsRetryHasSucceeded) {
+  std::atomic<int> attempts{0};
+  const ImmediateRenewals renewals{[&](const Leases& batch, Time) {
+    auto& renewal = batch.front()->latest_renewal;
+    if (++attempts == 1) {
+      renewal.failure = Failure{redis_lock::errc::connection_failed, "Connection refused"};
+    } else {
+      renewal.result = ScriptResult::ok;
+    }
+  }};
+  const auto lease = begin_lease(1h);
+  renewals.renewer->track_lease(lease);
+  renewals.renewer->renew_all_now();
+  renewals.renewer->start();
+  ASSERT_TRUE(eventually([&] { return attempts == 2 && !lease->is_renewal_in_flight; }));
+  renewals.stop();
+  lease->end.on_granted(Time::clock::now() - 1h, 1h);  // as if the process had been paused
+  EXPECT_EQ(lease->loss_reason(), redis_lock::LossReason::expired);
 }
 
 TEST(Renewal, ThatPostponesNothingIsFollowedByAPause) {
@@ -251,6 +290,24 @@ TEST(Renewal, ClaimsEachDueLeaseThatAnExtensionHasNotPaused) {
   renewals.renewer->resume(*leases[1]);
   renewals.renewer->advance();
   EXPECT_TRUE(leases[1]->is_renewal_in_flight);
+}
+
+TEST(Renewal, WakesEachExtensionThatWaitsForItsBatch) {
+  const ImmediateRenewals renewals{[](const Leases& batch, Time) {
+    for (const auto& lease : batch) lease->latest_renewal = {ScriptResult::ok};
+  }};
+  const Leases leases{begin_lease(1h), begin_lease(1h), begin_lease(1h)};
+  for (const auto& lease : leases) renewals.renewer->track_lease(lease);
+  renewals.renewer->renew_all_now();
+  renewals.renewer->advance();  // the renewals stay in flight until the loop starts
+  std::vector<std::thread> extensions;
+  for (const auto& lease : leases)
+    extensions.push_back(start_and_await_sleep([&] { renewals.renewer->pause(*lease); }));
+  renewals.renewer->start();
+  for (const auto& lease : leases)
+    EXPECT_TRUE(eventually([&] { return lease->is_renewal_paused.load(); }));
+  for (const auto& lease : leases) renewals.renewer->resume(*lease);
+  for (auto& extension : extensions) extension.join();
 }
 
 }  // namespace

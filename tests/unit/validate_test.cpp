@@ -156,6 +156,13 @@ TEST(KeysOfEachKind, AllGetTheNamespaceAndTheHashTag) {
   }
 }
 
+TEST(KeysInANamespace, StayApartIfANameBeginsWithTheNamespace) {
+  using redis_lock::detail::value_key;
+  Endpoint server;
+  server.key_namespace = "app";
+  EXPECT_NE(value_key(server, "app:job"), value_key(server, "job"));
+}
+
 TEST(ValidatedOptions, RefuseAConflictWhateverTheCount) {
   using redis_lock::detail::validated;
   for (const unsigned count : {1U, 2U, 1000U}) {
