@@ -211,25 +211,28 @@ TEST_F(PausedThread, LearnsThatAQuorumHasConfirmedItsExtensionTooLate) {
   Proxies proxies{nodes};
   auto options = renewed_for(1h);
   options.max_hold = 1ms;
-  QuorumLock lock{proxies.clients("command_timeout=1m"), name, options};
-  lock.lock();
-  lock.extend();  // loads the script
-  proxies.each([](Proxy& proxy) { proxy.pause(); });
-  std::atomic<bool> may_end{false};
-  std::thread extension{[&] {
-    EXPECT_THROW(lock.extend(expiring_lease), Error);
-    EXPECT_TRUE(eventually([&] { return may_end.load(); }));  // pause() needs a running thread
-  }};
-  EXPECT_TRUE(eventually([&] { return lock.expires_at() < steady_clock::now() + 200ms; }));
-  pause(extension);
-  std::this_thread::sleep_for(expiring_lease);
-  proxies.each([](Proxy& proxy) { proxy.resume(); });
-  std::this_thread::sleep_for(200ms);  // lets the background thread read the replies
-  may_end = true;
-  resume();
-  extension.join();
-  EXPECT_FALSE(lock.owns_lock());
-  EXPECT_EQ(lock.loss_reason(), redis_lock::LossReason::max_hold);
+  // In some rounds, the background thread records the loss first, and so hides a missing check.
+  for (int round = 0; round < 6; ++round) {
+    QuorumLock lock{proxies.clients("command_timeout=1m"), name + std::to_string(round), options};
+    lock.lock();
+    lock.extend();  // loads the script
+    proxies.each([](Proxy& proxy) { proxy.pause(); });
+    std::atomic<bool> may_end{false};
+    std::thread extension{[&] {
+      EXPECT_THROW(lock.extend(expiring_lease), Error);
+      EXPECT_TRUE(eventually([&] { return may_end.load(); }));  // pause() needs a running thread
+    }};
+    EXPECT_TRUE(eventually([&] { return lock.expires_at() < steady_clock::now() + 200ms; }));
+    pause(extension);
+    std::this_thread::sleep_for(expiring_lease);
+    proxies.each([](Proxy& proxy) { proxy.resume(); });
+    std::this_thread::sleep_for(200ms);  // lets the background thread read the replies
+    may_end = true;
+    resume();
+    extension.join();
+    EXPECT_FALSE(lock.owns_lock());
+    EXPECT_EQ(lock.loss_reason(), redis_lock::LossReason::max_hold);
+  }
 }
 
 }  // namespace
