@@ -28,7 +28,8 @@ build() {
     -D CMAKE_CROSSCOMPILING_EMULATOR="$(IFS=';' && echo "${emulator[*]}")" \
     -D CMAKE_FIND_ROOT_PATH="$root" -DCMAKE_FIND_ROOT_PATH_MODE_{LIBRARY,INCLUDE,PACKAGE}=ONLY \
     -D REDIS_LOCK_BUILD_EXAMPLES=ON -D REDIS_LOCK_BUILD_COMMAND=OFF || return
-  logged warnings ctest --test-dir "$folder/build" -R '^compile\.cxx17$' --no-tests=error --output-on-failure || return
+  logged warnings ctest --test-dir "$folder/build" -C Long -R '^compile\.cxx17$' --no-tests=error \
+    --output-on-failure || return
   logged build cmake --build "$folder/build" --target redis_lock_unit_test "${examples[@]/#/redis_lock_example_}"
 }
 
