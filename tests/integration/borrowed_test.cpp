@@ -142,6 +142,14 @@ TEST_F(BorrowedContext, NoticesTheEndOfAMinHoldAlthoughOvertaken) {
   EXPECT_LT(watch.elapsed(), 10s);
 }
 
+TEST_F(BorrowedContext, KeepsTheLockTakenForItsMinHold) {
+  Lock lock{context.get(), name, with(&Options::min_hold, 1h, leased_for(60s))};
+  lock.lock();
+  lock.unlock();
+  EXPECT_GT(milliseconds{redis.integer("PTTL", key)}, 50min);
+  EXPECT_FALSE(lock.try_lock());
+}
+
 #ifdef REDIS_REPLY_PUSH
 /// The owner caches values, and hears when a key changes: between the replies to others, and behind the last.
 TEST_F(BorrowedContext, HandsPushMessagesToItsOwner) {

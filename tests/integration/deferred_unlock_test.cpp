@@ -284,5 +284,26 @@ TEST_F(DeferredUnlock, KeepsMinHoldIfTheNextAttemptOvertakesIt) {
   }
 }
 
+TEST_F(DeferredUnlock, KeepsMinHoldIfAnAttemptInTheOppositeRoleOvertakesIt) {
+  for (const bool writes_first : {true, false}) {
+    Proxy proxy{redis_lock::Endpoint::parse(test_uri())};
+    const Client delayed{proxy.uri("command_timeout=1m")};
+    SharedLock lock{delayed, unique_name("opposite"),
+                    deferred(with(&Options::min_hold, 1h, leased_for(1h)))};
+    writes_first ? lock.lock() : lock.lock_shared();
+    proxy.hold("EVAL");
+    writes_first ? lock.unlock() : lock.unlock_shared();
+    // Occupies the connection of the release, so that the attempt takes another one.
+    auto query = in_background([&] { return Lock{delayed, name}.locked(); });
+    EXPECT_TRUE(eventually([&] { return proxy.seen("GET") == 1; }));
+    auto attempt =
+        in_background([&] { return writes_first ? lock.try_lock_shared() : lock.try_lock(); });
+    (void)attempt.wait_for(soon);
+    proxy.deliver_held();
+    EXPECT_FALSE(attempt.get()) << writes_first;
+    query.wait();
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test

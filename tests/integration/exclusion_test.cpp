@@ -112,6 +112,12 @@ TEST_P(AnyLockInRedis, IsNotResetForAPatternThatMatchesItsHolder) {
   EXPECT_THAT(holders(), ElementsAre(own_id));
 }
 
+TEST_P(AnyLockInRedis, IsNotResetForAnEmptyHolder) {
+  acquire(own_id);
+  EXPECT_FALSE(reset(""));
+  EXPECT_THAT(holders(), ElementsAre(own_id));
+}
+
 TEST_P(AnyLockInRedis, IsNeitherTakenNorChangedByAProbe) {
   probe(ProbeMode::wake_first);
   EXPECT_THAT(holders(), IsEmpty());

@@ -253,6 +253,20 @@ TEST_P(Holder, ExcludesOthersUntilItsMinHoldEnds) {
   EXPECT_GE(watch.elapsed(), 300ms - clock_error);
 }
 
+TEST_P(Holder, DoesNotCountItsWaitTowardsItsMinHold) {
+  auto user = make_user(with(&Options::min_hold, 1h, leased_for(60s)));
+  servers.block();
+  auto waits = user.start_try_for(patience);
+  ASSERT_TRUE(servers.are_waiting(1));
+  std::this_thread::sleep_for(100ms);  // makes the wait much longer than the clock error
+  const Stopwatch since_free;
+  servers.unblock();
+  ASSERT_TRUE(waits.get());
+  EXPECT_FALSE(user.release());
+  const auto kept_for = servers.longest_lease();
+  EXPECT_GE(kept_for + since_free.elapsed(), 1h - clock_error);
+}
+
 TEST_P(Holder, IsFreedByAResetWhichWakesTheNext) {
   const auto reset = [this] {
     const auto by = [](auto&& object) { return object.reset(); };
@@ -386,6 +400,17 @@ TEST_P(SingleServerHolder, WithDeferredUnlockReleasesEachTime) {
   EXPECT_TRUE(eventually([&] { return reported.errors.size() == 1; }));
   EXPECT_THAT(reported.errors.values(), ElementsAre(errc::lease_lost));
   EXPECT_EQ(clients.front().stats().lost, 1U);
+}
+
+TEST_P(SingleServerHolder, DoesNotAcquireWithoutTheRequiredReplicas) {
+  auto options = leased_for(60s);
+  options.replicas = {1, 1ms};  // the server has no replica
+  for (const bool has_fencing : {false, true}) {
+    if (has_fencing && role == Role::permit) continue;  // a Semaphore has no fencing
+    auto user = make_user(with(&Options::fencing, has_fencing, options));
+    EXPECT_EQ(error_of([&] { user.acquire(); }), errc::too_few_replicas) << has_fencing;
+    EXPECT_THAT(servers.ids(), IsEmpty());
+  }
 }
 
 TEST_P(Holder, FailsIfTheKeyHasAnotherType) {

@@ -155,6 +155,14 @@ TEST_F(CallOnce, EachRunGetsAHigherFencingToken) {
   }
 }
 
+TEST_F(CallOnce, WithFencingDoesNotRunBesideAnotherRunner) {
+  const auto options = with(&Options::fencing, true);
+  Lock runner{client, marker, options};
+  runner.lock();
+  EXPECT_FALSE(try_call_once(client, name, 60s, counting, options));
+  EXPECT_EQ(ran, 0);
+}
+
 TEST_F(CallOnce, InsideItselfIsADeadlock) {
   const auto again = [&] { call(); };
   EXPECT_EQ(error_of([&] { return call_once(client, name, 60s, again); }),

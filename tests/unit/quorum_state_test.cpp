@@ -180,6 +180,13 @@ TEST_F(QuorumStates, AreCappedByAnExtensionThatMayStillRun) {
   EXPECT_EQ(leases.rule().held_until(), start + 200ms + 988ms);
 }
 
+TEST_F(QuorumStates, StayShortenedIfANodeRefusesTheReleaseOfAnEarlierId) {
+  leases.start_extension(1s, start + 100ms);
+  (void)leases.take_request(0, start + 100ms);
+  leases.on_failure(0, {Kind::release, "earlier", start, 3s}, /*is_refusal=*/true, start + 101ms);
+  EXPECT_LE(leases.rule().held_until(), start + 100ms + 1s);
+}
+
 TEST_F(QuorumStates, AreNotCappedByTheUnansweredExtensionForOneThatJoins) {
   answer(2, leases.take_request(2, start + 30ms), grant, start + 31ms);
   for (std::size_t i = 0; i < 2; ++i)
@@ -312,6 +319,20 @@ TEST_F(ThreeNodes, AwaitTheLastExtensionIfAnExtendedKeyVanishes) {
   EXPECT_FALSE(leases.majority_result());
   answer(2, leases.take_request(2, now), grant, now);
   EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
+}
+
+TEST_F(ThreeNodes, AwaitTheLastExtensionAlthoughAVanishedKeyIsSetAgain) {
+  for (std::size_t i = 0; i < 3; ++i) leases.on_reply(i, asked[i], grant, start);
+  leases.advance(start);
+  const auto now = start + 1s;
+  leases.start_extension(60s, now);
+  for (std::size_t i = 0; i < 2; ++i) answer(i, leases.take_request(i, now), grant, now);
+  answer(0, leases.take_request(0, now), gone, now);
+  answer(0, leases.take_request(0, now), grant, now + 1ms);
+  EXPECT_FALSE(leases.majority_result()) << "the hold still ends with the old lease";
+  answer(2, leases.take_request(2, now + 1ms), grant, now + 2ms);
+  EXPECT_EQ(leases.majority_result(), ScriptResult::ok);
+  EXPECT_GT(leases.rule().held_until(), now + 59s);
 }
 
 /// A caller that has asked three nodes for a lock which others want, too.
