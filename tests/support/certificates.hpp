@@ -25,14 +25,14 @@ class Authority {
   [[nodiscard]] const std::string& folder() const { return folder_.path(); }
 
   /// Issues a certificate for `names`, such as "DNS:localhost,IP:127.0.0.1". If `validity` is
-  /// negative, the certificate expired yesterday.
+  /// negative, the certificate has just expired.
   [[nodiscard]] Certificate issue(const std::string& names,
                                   std::chrono::hours validity = std::chrono::hours{1}) {
     const auto file = std::to_string(++issued_);
     run("req -out request -keyout " + file + ".key " + with_new_key("certificate " + file) +
         " -addext 'subjectAltName=" + names + '\'');
     run("x509 -req -in request -copy_extensions copy -CA ca.crt -CAkey ca.key -out " + file +
-        ".crt -days " + (validity.count() < 0 ? "-1" : "1"));
+        ".crt -days " + (validity.count() < 0 ? "0" : "1"));
     return {folder() + '/' + file + ".crt", folder() + '/' + file + ".key"};
   }
 
