@@ -56,8 +56,11 @@ struct NewContext {
     static std::mutex mutex;
     static std::vector<Context> contexts;  // outlive all locks
     const std::lock_guard guard{mutex};
-    return contexts.emplace_back(connect_hiredis(redis_lock::Endpoint::parse(test_uri()))).get();
+    return contexts.emplace_back(connect_hiredis(server)).get();
   }
+
+  // Starts the server on the test's thread, because a server ends with the thread that starts it.
+  redis_lock::Endpoint server = redis_lock::Endpoint::parse(test_uri());
 };
 struct BorrowingLockOfAll : OfAll<redis_lock::Lock> {
   BorrowingLockOfAll() : OfAll(NewContext{}) {}
