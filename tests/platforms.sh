@@ -124,7 +124,8 @@ test_with() {
   done
 }
 
-# Builds and runs some examples with libc++.
+# Builds and runs some examples with libc++. That library is linked statically, because Debian 13 has
+# only an older shared one for its newest clang.
 examples_with_libcxx() {
   local build=/srv/build/libcxx version log=$folder/libcxx.run.log targets
   version=$(inside "$clang" -dumpversion)
@@ -132,7 +133,8 @@ examples_with_libcxx() {
   targets=$(printf 'redis_lock_example_%s ' "${examples[@]}")
   # shellcheck disable=SC2086 # word splitting is intended
   if ! logged libcxx inside cmake -G Ninja -S /srv/project -B "$build" -D CMAKE_CXX_COMPILER="${clang/clang/clang++}" \
-    -D CMAKE_CXX_FLAGS="-Wall -Wextra -Werror -stdlib=libc++" -D REDIS_LOCK_BUILD_TESTS=OFF -D REDIS_LOCK_BUILD_COMMAND=OFF ||
+    -D CMAKE_CXX_FLAGS="-Wall -Wextra -Werror -stdlib=libc++" -D CMAKE_EXE_LINKER_FLAGS=-static-libstdc++ \
+    -D REDIS_LOCK_BUILD_TESTS=OFF -D REDIS_LOCK_BUILD_COMMAND=OFF ||
     ! logged libcxx inside cmake --build "$build" --target $targets; then
     row "$clang $version, libc++: examples" ""
     return
