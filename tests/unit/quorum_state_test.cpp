@@ -180,11 +180,13 @@ TEST_F(QuorumStates, AreCappedByAnExtensionThatMayStillRun) {
   EXPECT_EQ(leases.rule().held_until(), start + 200ms + 988ms);
 }
 
-TEST_F(QuorumStates, StayShortenedIfANodeRefusesTheReleaseOfAnEarlierId) {
+TEST_F(QuorumStates, StayShortenedIfANodeRefusesARequestForAnEarlierId) {
   leases.start_extension(1s, start + 100ms);
   (void)leases.take_request(0, start + 100ms);
-  leases.on_failure(0, {Kind::release, "earlier", start, 3s}, /*is_refusal=*/true, start + 101ms);
-  EXPECT_LE(leases.rule().held_until(), start + 100ms + 1s);
+  for (const auto kind : {Kind::release, Kind::extend}) {
+    leases.on_failure(0, {kind, "earlier", start, 3s}, /*is_refusal=*/true, start + 101ms);
+    EXPECT_LE(leases.rule().held_until(), start + 100ms + 1s);
+  }
 }
 
 TEST_F(QuorumStates, AreNotCappedByTheUnansweredExtensionForOneThatJoins) {
