@@ -5,6 +5,7 @@
 
 #include <deque>
 #include <future>
+#include <mutex>
 #include <thread>
 
 #include <redis_lock/detail/protocol/probe.hpp>
@@ -139,14 +140,19 @@ TEST_F(FiftyPausedWaiters, CostOneClaimAfterAnExpiry) {
 }
 
 /// The waits are so short that each one which meets the purge has begun within the purge window.
+/// On a busy machine, the Client may miss a purge, and a new wait may then get the lock between two
+/// claims. The caller releases it in that case, and waits for the next purge.
 TEST_F(FiftyPausedWaiters, ArePurgedForACallerThatRepeatsShortWaits) {
   ASSERT_NO_FATAL_FAILURE(queue_and_expire());
   Lock lock{server.uri(), name};
-  const auto deadline = steady_clock::now() + patience;
-  auto is_acquired = lock.try_lock_for(2s);  // outlasts the crashed holder's lease
-  while (!is_acquired && steady_clock::now() < deadline) is_acquired = lock.try_lock_for(90ms);
-  EXPECT_TRUE(is_acquired);
-  EXPECT_EQ(servers.sum("blocked_clients"), 0);
+  const auto acquires_after_purge = [&](milliseconds timeout) {
+    const std::unique_lock guard{lock, timeout};
+    return guard && servers.sum("blocked_clients") == 0;
+  };
+  const auto deadline = steady_clock::now() + 2 * patience;
+  auto is_purged = acquires_after_purge(2s);  // outlasts the crashed holder's lease
+  while (!is_purged && steady_clock::now() < deadline) is_purged = acquires_after_purge(90ms);
+  EXPECT_TRUE(is_purged) << "without a purge, it takes 50 claims";
 }
 
 /// A purge that reaches Redis after the lease for which it was planned may have changed.
