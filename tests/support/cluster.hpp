@@ -155,6 +155,7 @@ class ClusterFleet final : public Members {
         if (keys.empty()) break;
         for (const auto& key : keys) move_key(key.text);
       }
+      fleet_.await_epoch(to_, from_);
       // The target first: while it does not own the slot, the source must not send clients to it.
       fleet_.set_slot(to_, slot_, "NODE", to_);
       fleet_.set_slot(from_, slot_, "NODE", to_);
@@ -217,6 +218,19 @@ class ClusterFleet final : public Members {
 
   void set_slot(Index at, int slot, const std::string& state, Index other) {
     require_ok(member(at).redis().command("CLUSTER", "SETSLOT", slot, state, id_of(other)));
+  }
+
+  /// Waits until `target` has heard of the epoch of `source`. Only then does it choose a higher one
+  /// when it takes over a slot. Otherwise, a late message of the source wins the slot back, and
+  /// each of the two names the other as the owner forever.
+  void await_epoch(Index target, Index source) {
+    const auto epoch = [this](Index at, const std::string& field) {
+      return std::stoll(field_of(member(at).redis().command("CLUSTER", "INFO").text, field));
+    };
+    const auto needed = epoch(source, "cluster_my_epoch");
+    require_soon("the source's epoch", [&] {
+      return epoch(target, "cluster_current_epoch") < needed ? "the target does not know it" : "";
+    });
   }
 
   [[nodiscard]] std::unique_ptr<Member> new_node() {
