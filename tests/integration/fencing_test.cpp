@@ -205,11 +205,20 @@ TEST_F(Guarded, OnceRunsOnceAndReturnsTheSameReply) {
 
 TEST_F(Guarded, OnceSeesItsKeysAndArgumentsOnly) {
   lock.lock();
-  const auto reply = lock.guarded_once(
-      data + ":done", 50s, "#!lua\nreturn {#KEYS, KEYS[1], #ARGV, ARGV[1]}", {"k1"}, {"a1"});
+  const auto reply = lock.guarded_once(data + ":done", 50s,
+                                       "return {#KEYS, KEYS[1], #ARGV, ARGV[1]}", {"k1"}, {"a1"});
   ASSERT_EQ(reply.elements.size(), 4U);
   EXPECT_EQ(reply.elements[1].text + reply.elements[3].text, "k1a1");
   EXPECT_THROW(lock.guarded_once(data + ":done", 0ms, "return 1"), std::invalid_argument);
+}
+
+TEST_F(Guarded, OnceAcceptsAScriptWithAShebang) {
+  const std::string script = "#!lua\nreturn {#KEYS, #ARGV}";
+  if (redis.try_command("EVAL", script, 0).is_error()) GTEST_SKIP() << "Redis 6 has no shebangs";
+  lock.lock();
+  const auto reply = lock.guarded_once(data + ":done", 50s, script, {"k1"}, {"a1", "a2"});
+  EXPECT_EQ(reply.elements.at(0).integer, 1);
+  EXPECT_EQ(reply.elements.at(1).integer, 2);
 }
 
 TEST_F(Guarded, OnceThatFailsMayRunAgain) {
