@@ -141,7 +141,7 @@ TEST_F(FiftyPausedWaiters, CostOneClaimAfterAnExpiry) {
 
 /// The waits are so short that each one which meets the purge has begun within the purge window.
 /// On a busy machine, the Client may miss a purge, and a new wait may then get the lock between two
-/// claims. The caller releases it in that case, and waits for the next purge.
+/// claims. The caller releases the lock in that case, and waits for the next purge.
 TEST_F(FiftyPausedWaiters, ArePurgedForACallerThatRepeatsShortWaits) {
   ASSERT_NO_FATAL_FAILURE(queue_and_expire());
   Lock lock{server.uri(), name};

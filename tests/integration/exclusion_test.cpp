@@ -395,7 +395,7 @@ TEST_P(RefusingRedis, NeitherConfirmsNorDeniesAHoldWithoutItsReplicas) {
     if (is_held) acquire(own_id, 1h);
     redis.say("CONFIG SET min-replicas-to-write 1");
     if (!redis.try_command("EVAL", "return redis.call('DEL', KEYS[1])", 1, "unused").is_error())
-      GTEST_SKIP() << "before Redis 6.0.17 and 6.2.7, scripts ignore the setting";
+      GTEST_SKIP() << "before Redis 6.0.17 and 6.2.7, scripts ignore min-replicas-to-write";
     for (const auto& id : {own_id, own_id + 'a'}) expect_each_call_to_fail(id, "NOREPLICAS");
     redis.say("CONFIG SET min-replicas-to-write 0");
   }

@@ -220,9 +220,9 @@ class ClusterFleet final : public Members {
     require_ok(member(at).redis().command("CLUSTER", "SETSLOT", slot, state, id_of(other)));
   }
 
-  /// Waits until `target` has heard of the epoch of `source`. Only then does it choose a higher one
-  /// when it takes over a slot. Otherwise, a late message of the source wins the slot back, and
-  /// each of the two names the other as the owner forever.
+  /// Waits until `target` has heard of the epoch of `source`. Only then does the target choose a
+  /// higher epoch when it takes over a slot. Otherwise, a late message from the source wins the
+  /// slot back, and each of the two names the other as the owner forever.
   void await_epoch(Index target, Index source) {
     const auto epoch = [this](Index at, const std::string& field) {
       return std::stoll(field_of(member(at).redis().command("CLUSTER", "INFO").text, field));
