@@ -36,7 +36,10 @@ class Search:
 
     def run(self, trial, seed, build):
         """Runs one trial, and returns its faults as a dictionary from kind to text."""
-        environment = dict(os.environ, ASAN_OPTIONS='detect_leaks=1:exitcode=0', TSAN_OPTIONS='exitcode=0:die_after_fork=0')
+        # detect_stack_use_after_return moves local variables off the stack. There, the frames that
+        # pthread_cancel() has unwound would stay poisoned, and cause false reports.
+        environment = dict(os.environ, ASAN_OPTIONS='detect_leaks=1:detect_stack_use_after_return=1:exitcode=0',
+                           TSAN_OPTIONS='exitcode=0:die_after_fork=0')
         with self.places:
             done = subprocess.run(command(trial, seed, build), capture_output=True, text=True, errors='replace',
                                   env=environment, check=False)

@@ -161,6 +161,7 @@ bool report(const std::string& log) {
   std::ifstream lines{log};
   for (std::string line; std::getline(lines, line);) {
     std::cerr << line << '\n';
+    if (place.skips_joins() && line.find("thread leak") != line.npos) continue;
     if (const auto at = line.find("SUMMARY: "); at != line.npos)
       fault("sanitizer", line.substr(at + 9));
   }

@@ -88,6 +88,13 @@ struct TrialConfig {
   [[nodiscard]] bool on_loop() const { return on_asio() || wait == "coroutine"; }
   [[nodiscard]] bool on_asio() const { return wait == "asio" || wait == "awaitable"; }
   [[nodiscard]] bool ends_at_once() const { return end == "exit" || end == "return"; }
+  /// Returns whether the program ends without destroying its Client.
+  [[nodiscard]] bool leaves_client() const {
+    return ends_at_once() && ((end == "exit" && home != "global") || home == "heap" ||
+                              holds_another || code == "nested");
+  }
+  /// Returns whether the program ends without joining its own threads, or those of its Client.
+  [[nodiscard]] bool skips_joins() const { return end == "exit" || leaves_client(); }
   /// Returns whether the factor "trouble" has one of these values.
   [[nodiscard]] bool suffers(std::initializer_list<std::string> troubles) const {
     return std::count(troubles.begin(), troubles.end(), trouble) > 0;
@@ -119,9 +126,7 @@ struct TrialConfig {
   /// without destroying its Client, that waiter notices the end of a min_hold only at its next
   /// probe.
   [[nodiscard]] milliseconds later() const {
-    const bool is_client_left =
-        (end == "exit" && home != "global") || home == "heap" || holds_another || code == "nested";
-    return option == "min_hold" && ends_at_once() && is_client_left ? 3s : 0s;
+    return option == "min_hold" && leaves_client() ? 3s : 0s;
   }
 
   /// Returns the IP address of a server. Its third byte is the one-way delay in ms, which the
