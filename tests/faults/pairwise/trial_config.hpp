@@ -100,12 +100,16 @@ struct TrialConfig {
     return std::count(troubles.begin(), troubles.end(), trouble) > 0;
   }
   /// Whether the program may end with releases that Redis never gets. The guard of an asynchronous
-  /// wait does not wait for its release. If the connection drops, only the background thread or a
-  /// destructor can resend the release, and this program ends without running the destructors.
+  /// wait does not wait for its release. After a dropped connection or in a burst, the release is
+  /// queued, and is lost if the program ends without running the destructors. A release is also
+  /// lost if the Client is destroyed with its last lock while the server is down.
   [[nodiscard]] bool may_drop_releases() const {
     const bool skips_destructors =
         (end == "exit" && home != "global") || (end == "return" && home == "heap");
-    return is_async && trouble == "drop" && skips_destructors;
+    const bool may_queue = trouble == "drop" || many > 40;
+    const bool destroys_client_early = order == "clients" && end == "destroy";
+    return is_async &&
+           ((may_queue && skips_destructors) || (destroys_client_early && !is_harmless));
   }
   /// Returns whether the trouble strikes the program instead of a server.
   [[nodiscard]] bool suffers_itself() const { return suffers({"stopped", "threads", "files"}); }
