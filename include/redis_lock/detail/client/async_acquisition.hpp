@@ -179,8 +179,6 @@ class AsyncAcquisition final : public Loop::Job,
     const bool is_open = self->pending_waits_->add(self);
     self->run_step_and_notify([&] {
       if (!self->attachment_) return;  // the lock object is being destroyed
-      // The lock's destructor cannot wait for the on_wait_ended of an unlisted wait, so skip it.
-      if (!is_open) self->end_reporter_->record_success();
       is_open ? self->enter_or_queue_at_gate() : self->end_cancelled();
     });
     return self;
