@@ -107,9 +107,9 @@ struct TrialConfig {
     const bool skips_destructors =
         (end == "exit" && home != "global") || (end == "return" && home == "heap");
     const bool may_queue = trouble == "drop" || many > 40;
+    const bool is_down = !is_harmless && !suffers_itself() && trouble != "migration";
     const bool destroys_client_early = order == "clients" && end == "destroy";
-    return is_async &&
-           ((may_queue && skips_destructors) || (destroys_client_early && !is_harmless));
+    return is_async && ((may_queue && skips_destructors) || (destroys_client_early && is_down));
   }
   /// Returns whether the trouble strikes the program instead of a server.
   [[nodiscard]] bool suffers_itself() const { return suffers({"stopped", "threads", "files"}); }
