@@ -274,8 +274,11 @@ class World {
     if (!place.is_cluster) return node.kill();
     const auto taken = id_of(0), heir = id_of(1);
     for (auto* const each : {&nodes_[1], &nodes_[2], &nodes_[0]}) {
-      for (int slot = 0; slot < 10; ++slot)
-        each->redis.command("CLUSTER", "SETSLOT", slot, "NODE", heir);
+      for (int slot = 0; slot < 10; ++slot) {
+        const auto reply = each->redis.try_command("CLUSTER", "SETSLOT", slot, "NODE", heir);
+        // If the former master has already heard from its heir, it has become a replica.
+        if (reply.is_error() && each->is_master()) throw std::runtime_error(reply.text);
+      }
     }
     for (std::size_t i = 1; i < 4; ++i) nodes_[i].redis.command("CLUSTER", "FORGET", taken);
     (void)nodes_[0].redis.try_say("FLUSHALL");  // without slots, it may have become a replica
