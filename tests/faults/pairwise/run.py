@@ -36,8 +36,8 @@ class Search:
 
     def run(self, trial, seed, build):
         """Runs one trial, and returns its faults as a dictionary from kind to text."""
-        # detect_stack_use_after_return moves local variables off the stack. There, the frames that
-        # pthread_cancel() has unwound would stay poisoned, and cause false reports.
+        # detect_stack_use_after_return moves local variables to the heap. On the stack, the frames
+        # that pthread_cancel() has unwound would stay poisoned, and cause false reports.
         environment = dict(os.environ, ASAN_OPTIONS='detect_leaks=1:detect_stack_use_after_return=1:exitcode=0',
                            TSAN_OPTIONS='exitcode=0:die_after_fork=0')
         with self.places:
@@ -100,12 +100,21 @@ class Search:
             print(f'   1 trial:  {text[:200]}\n      {" ".join(command(*job))}', flush=True)
         return is_any
 
+    def build_for(self, trial, dice):
+        """Draws the program that runs this trial. ThreadSanitizer no longer sees the mutexes of a
+        thread that pthread_cancel() has ended in poll(), so AddressSanitizer takes such trials."""
+        plain = self.options.program
+        if trial['many'] == '1500' or not self.options.sanitized:
+            return plain
+        asan, tsan = self.options.sanitized
+        cancels_threads = trial['wait'] in ('lock', 'for') and (trial['end'] == 'cancel' or trial['code'] == 'cancels')
+        return dice.choice([plain] * 8 + [asan, asan if cancels_threads else tsan])
+
     def search(self, seed):
         """Runs all trials that the plan has for this seed. Returns whether none showed a real
         fault. A short search promises to cover its pairs, so it also fails if time ran out."""
         options, dice = self.options, random.Random(seed)
-        builds = [options.program] * 8 + (options.sanitized + [options.program] * 2)[:2]
-        jobs = [(trial, seed * 10000 + i, options.program if trial['many'] == '1500' else dice.choice(builds))
+        jobs = [(trial, seed * 10000 + i, self.build_for(trial, dice))
                 for i, trial in enumerate(tables.plan(options.kind, seed)) if i % options.share == 0]
         jobs.sort(key=lambda job: job[0]['end'] != 'stop')  # start the longest trials first
         # A trial with 1,500 waits takes a second of CPU, so only three of them run at a time.
@@ -143,7 +152,7 @@ def main():
     parser.add_argument('--minutes', type=float, default=60)
     parser.add_argument('--at-once', type=int, default=14 * os.cpu_count())
     parser.add_argument('--share', type=int, default=1, help='runs only every n-th trial')
-    parser.add_argument('--sanitized', nargs='*', default=[], help='two builds with sanitizers, each of which runs a tenth of the trials')
+    parser.add_argument('--sanitized', nargs=2, metavar=('ASAN', 'TSAN'), help='two builds with sanitizers, each of which runs about a tenth of the trials')
     options = parser.parse_args()
     if subprocess.run(['unshare', '--net', 'true'], check=False).returncode != 0 or not os.access('/dev/net/tun', os.W_OK):
         sys.exit('The trials need network namespaces and /dev/net/tun: run them as root')
