@@ -22,6 +22,7 @@ tool_packages=(
   libc++-dev libc++abi-dev  # the other standard library, whose std::scoped_lock is specialised, too
   python3-redis  # for the tests that share locks with Python
   libasio-dev libboost-dev  # for the tests with event loops
+  libboost-coroutine-dev  # for the tests with fibers
   libcpp-httplib-dev python3-prometheus-client  # for the Prometheus example and its test
   libsqlite3-dev  # the database of the examples
   libcli11-dev nlohmann-json3-dev  # for the program redis-lock

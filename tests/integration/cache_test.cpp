@@ -492,6 +492,13 @@ TEST(CacheTenants, NestedCallIsADeadlockOnlyInTheSameKeyspace) {
   };
   const auto inner = [&] { return get([] { return "blue"; }); };
   EXPECT_EQ(error_of([&] { return get(inner); }), std::errc::resource_deadlock_would_occur);
+  const auto after_locking_again = [&](Lock& lock) {
+    lock.unlock();
+    lock.lock();
+    return inner();
+  };
+  EXPECT_EQ(error_of([&] { return get(after_locking_again); }),
+            std::errc::resource_deadlock_would_occur);
   const auto in_another_keyspace = [&] {
     proxy.lead_to(blue.endpoint());
     return inner();

@@ -11,7 +11,6 @@
 #include <mutex>
 #include <new>
 #include <string>
-#include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/gate.hpp>
@@ -75,11 +74,7 @@ class SharedValue : Pinned {
   ~SharedValue() {
     const std::lock_guard guard{table_.mutex};
     auto& entry = entry_->second;
-    if (const auto own = std::find(entry.computing.begin(), entry.computing.end(), this);
-        own != entry.computing.end()) {
-      entry.computing.erase(own);
-      entry.computation_ended.notify_all();
-    }
+    if (entry.computing.erase(arrival_number_) > 0) entry.computation_ended.notify_all();
     if (--entry.caller_count == 0) table_.entries.erase(entry_);
   }
 
@@ -105,43 +100,48 @@ class SharedValue : Pinned {
         return *value;
       }
       auto give_up_at = Time::min();
-      for (const auto* other : entry.computing)
-        give_up_at = std::max(give_up_at, awaits_until(*other));
+      for (const auto& [arrival_number, other] : entry.computing)
+        give_up_at = std::max(give_up_at, awaits_until(arrival_number, other));
       if (Time::clock::now() >= give_up_at) break;
       entry.computation_ended.wait_until(guard, clamp_for_wait(give_up_at));
     }
-    began_computing_at_ = Time::clock::now();
-    entry.computing.push_back(this);
+    const auto began_at = Time::clock::now();
+    entry.computing.emplace(arrival_number_, Computation{max_wait_, began_at});
     guard.unlock();
     auto value = compute();
     // Every writer of the source holds the lock, so under the lock the source has not changed.
-    const auto fresh_as_of =
-        began_with_lock && holds_lock() ? Time::clock::now() : began_computing_at_;
+    const auto fresh_as_of = began_with_lock && holds_lock() ? Time::clock::now() : began_at;
     guard.lock();
     entry.latest_computed.store_if_newer(value, fresh_as_of);
     return value;
   }
 
  private:
-  /// Returns the time until which this caller waits for the running computation of `other`.
-  [[nodiscard]] Time awaits_until(const SharedValue& other) const {
+  /// What other callers need to know of a caller that computes. It is a copy, because the stack of
+  /// a suspended fiber may be moved or freed.
+  struct Computation {
+    milliseconds max_wait;
+    Time began_at;
+  };
+
+  /// Returns the time until which this caller waits for the running computation `other`, whose
+  /// caller has the number `arrival_number`.
+  [[nodiscard]] Time awaits_until(std::uint64_t arrival_number, const Computation& other) const {
     // Callers whose max_wait is 0 wait only for each other. Otherwise they would all compute at
     // the same time.
-    if (max_wait_ == milliseconds::zero())
-      return other.max_wait_ == max_wait_ ? never : Time::min();
+    if (max_wait_ == milliseconds::zero()) return other.max_wait == max_wait_ ? never : Time::min();
     // Later callers with a shorter max_wait may keep overtaking this one, and keep failing. If each
     // of them restarted the wait, it would never end.
-    const bool has_overtaken =
-        other.arrival_number_ > arrival_number_ && other.max_wait_ < max_wait_;
-    return has_overtaken ? Time::min() : after(other.began_computing_at_, max_wait_);
+    const bool has_overtaken = arrival_number > arrival_number_ && other.max_wait < max_wait_;
+    return has_overtaken ? Time::min() : after(other.began_at, max_wait_);
   }
 
   /// What the callers of one value share. Table::mutex guards all but `queue`.
   struct Entry {
     std::size_t caller_count = 0;  // the last one erases the entry
     Queue queue;
-    std::uint64_t arrival_count = 0;            // the number of callers that have ever joined
-    std::vector<const SharedValue*> computing;  // the callers that are computing
+    std::uint64_t arrival_count = 0;                 // the number of callers that have ever joined
+    std::map<std::uint64_t, Computation> computing;  // by the arrival number of the caller
     Result latest_computed;
     std::condition_variable computation_ended;
   };
@@ -152,10 +152,8 @@ class SharedValue : Pinned {
 
   Table& table_ = process_singleton<Table>();
   std::map<std::string, Entry>::iterator entry_;
-  // Other callers read these members while this caller is in Entry::computing.
   std::uint64_t arrival_number_ = 0;
   milliseconds max_wait_{};  // never negative
-  Time began_computing_at_{};
 };
 
 }  // namespace redis_lock::detail
