@@ -23,6 +23,7 @@ tool_packages=(
   python3-redis  # for the tests that share locks with Python
   libasio-dev libboost-dev  # for the tests with event loops
   libboost-coroutine-dev  # for the tests with fibers
+  libseccomp-dev  # for the test in a sandbox
   libcpp-httplib-dev python3-prometheus-client  # for the Prometheus example and its test
   libsqlite3-dev  # the database of the examples
   libcli11-dev nlohmann-json3-dev  # for the program redis-lock

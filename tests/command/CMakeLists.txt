@@ -19,6 +19,14 @@ target_compile_definitions(redis_lock_command_test PRIVATE
   REDIS_LOCK_REFUSED_THREAD="$<TARGET_FILE:redis_lock_refused_thread>")
 target_link_libraries(redis_lock_command_test PRIVATE util)
 add_dependencies(redis_lock_command_test redis-lock redis_lock_inherited_pipe redis_lock_refused_kill redis_lock_refused_thread)
+find_library(REDIS_LOCK_SECCOMP seccomp)
+mark_as_advanced(REDIS_LOCK_SECCOMP)
+if(REDIS_LOCK_SECCOMP)
+  target_sources(redis_lock_command_test PRIVATE sandbox_test.cpp)
+  target_link_libraries(redis_lock_command_test PRIVATE ${REDIS_LOCK_SECCOMP})
+else()
+  redis_lock_left_out("the test in a sandbox" "libseccomp (Debian: libseccomp-dev)")
+endif()
 
 # The manual page, the completions and docs/command.md match the command's options.
 add_test(NAME command.docs
