@@ -512,6 +512,57 @@ class RunAsInit : public CommandTest {
   }
 };
 
+/// A /proc with `hidepid`, as under systemd's ProtectProc=invisible. It hides `./hidden-sh`, because
+/// a process may not trace a program that it may not read.
+class HiddenProcesses : public RunAsInit {
+ protected:
+  /// Starts `redis-lock run` for `command` without capabilities, and then runs the script `then`.
+  [[nodiscard]] Child run_job(const std::string& command, const std::string& then) const {
+    const std::string exempt_group = ::geteuid() == 0 ? ",gid=65534" : "";  // by default root's
+    return container("mount -t proc -o hidepid=2" + exempt_group +
+                     " proc /proc && cp /bin/sh hidden-sh && chmod 111 hidden-sh || exit 1; "
+                     "setpriv --bounding-set -all --inh-caps -all $COMMAND run --expire 2s "
+                     "--grace 100ms " +
+                     name + " -- " + command + " & job=$!; " + then);
+  }
+};
+
+TEST_F(HiddenProcesses, AreEndedIfTheLockIsLost) {
+  std::ofstream{file("step")}
+      << "trap '' TERM; echo $$ > pid; touch ready; while :; do sleep 1; done";
+  std::ofstream{file("in_thread.py")}
+      << "import subprocess, threading\n"
+         "threading.Thread(target=subprocess.run, args=[['./hidden-sh', 'step']]).start()\n";
+  for (const auto* const command :
+       {"sh -c './hidden-sh step; true'", "./hidden-sh -c './hidden-sh step; true'",
+        "/usr/bin/python3 in_thread.py"}) {
+    std::filesystem::remove(file("ready"));
+    std::filesystem::remove(file("hidden-sh"));
+    auto child =
+        run_job(command, "wait $job; status=$?; kill -0 $(cat pid) && exit 2; exit $status");
+    ASSERT_TRUE(exists("ready")) << err();
+    redis.command("DEL", key);
+    EXPECT_EQ(child.exit_code(), 75) << command << '\n' << err();
+  }
+}
+
+TEST_F(HiddenProcesses, MayEndTheirOwnChildrenAfterASignal) {
+  std::ofstream{file("job")} << "trap : TERM; sh -c '" + until_signalled() +
+                                    "' & wait $!; touch heard; wait $!";
+  auto child =
+      run_job("./hidden-sh job", "until [ -e ready ]; do sleep 0.01; done; kill $job; wait $job");
+  ASSERT_TRUE(exists("heard")) << err();
+  go();
+  EXPECT_EQ(child.exit_code(), 0) << "the status of the job's child, which has got no signal";
+}
+
+TEST_F(HiddenProcesses, AreNotLeftPausedByASignalThroughTimeout) {
+  std::ofstream{file("job")} << "trap 'exit 3' TERM; " + until_signalled();
+  auto child = run_job("setsid timeout --foreground --kill-after 20 60 ./hidden-sh job",
+                       "until [ -e ready ]; do sleep 0.01; done; kill $job; wait $job");
+  EXPECT_EQ(child.exit_code(), 3) << err();
+}
+
 TEST_F(RunAsInit, LeavesNoZombieOfItsCommand) {
   std::ofstream{file("orphans.sh")} << R"sh(
     [ "$(cat /proc/1/comm)" = redis-lock ] || exit 1

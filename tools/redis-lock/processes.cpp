@@ -67,14 +67,40 @@ std::optional<Process> read_process(pid_t pid) {
   return process;
 }
 
+/// Returns the process or thread ids that a folder of /proc lists.
+std::vector<pid_t> ids_in(const std::string& path) {
+  std::vector<pid_t> ids;
+  const std::unique_ptr<DIR, int (*)(DIR*)> folder{::opendir(path.c_str()), ::closedir};
+  while (const dirent* entry = folder ? ::readdir(folder.get()) : nullptr) {
+    const auto id = static_cast<pid_t>(std::strtol(entry->d_name, nullptr, 10));
+    if (id > 0) ids.push_back(id);
+  }
+  return ids;
+}
+
 /// Returns all live processes in /proc, or none if /proc belongs to another PID namespace.
 std::vector<Process> live_processes() {
   std::vector<Process> found;
   if (!ProcessTree::is_proc_usable()) return found;
-  const std::unique_ptr<DIR, int (*)(DIR*)> folder{::opendir("/proc"), ::closedir};
-  while (const dirent* entry = folder ? ::readdir(folder.get()) : nullptr) {
-    const auto pid = static_cast<pid_t>(std::strtol(entry->d_name, nullptr, 10));
-    if (const auto process = pid > 0 ? read_process(pid) : std::nullopt) found.push_back(*process);
+  for (const auto pid : ids_in("/proc")) {
+    if (const auto process = read_process(pid)) found.push_back(*process);
+  }
+  return found;
+}
+
+/// Returns the children of `parent` that /proc hides. With `hidepid`, as in systemd's ProtectProc=,
+/// /proc hides each process that this user may not trace, such as a set-group-ID program.
+std::vector<Process> hidden_children(pid_t parent) {
+  std::vector<Process> found;
+  if (!ProcessTree::is_proc_usable()) return found;
+  for (const auto thread : ids_in(proc_path(parent, "task"))) {
+    const auto file = "task/" + std::to_string(thread) + "/children";
+    std::istringstream children{read_proc_file(parent, file.c_str())};
+    for (pid_t pid = 0; children >> pid;) {
+      if (!read_proc_file(pid, "stat").empty()) continue;
+      const Process child{pid, parent, ::getpgid(pid), ::getsid(pid), 0, "a hidden process", true};
+      if (child.session >= 0) found.push_back(child);  // otherwise the child has ended
+    }
   }
   return found;
 }
@@ -161,6 +187,10 @@ std::vector<Process> ProcessTree::find_members() {
   const auto add_children = [&](pid_t parent) {
     std::copy_if(processes.begin(), processes.end(), std::back_inserter(family),
                  [parent](const Process& each) { return each.parent == parent; });
+    for (auto& child : hidden_children(parent)) {
+      if (child.pid == command_) child.name = "the command";
+      family.push_back(child);
+    }
   };
   add_children(::getpid());
   for (std::size_t i = 0; i < family.size(); ++i) add_children(family[i].pid);
@@ -190,7 +220,7 @@ bool ProcessTree::signal_process(const Process& process, const std::vector<Proce
   const bool signals_its_group = process.name == "timeout" && process.group == process.pid &&
                                  handles_signal(process.pid, signal);
   const auto* const child = signals_its_group ? wrapped_child(process, family) : nullptr;
-  if (!child) return ::kill(process.pid, signal) == 0 || errno != EPERM;
+  if (!child || child->is_hidden) return ::kill(process.pid, signal) == 0 || errno != EPERM;
   for (const auto& each : family) {
     if (each.group == process.group && !is_in_signal_set("SigIgn", each.pid, signal))
       signalled_.insert(each.pid);
@@ -207,7 +237,10 @@ bool ProcessTree::signal_all_except(int signal, std::set<pid_t> spared) {
       spared.insert(process.pid);
     } else if (!is_termination_signal(signal) || !wrapped_child(process, family) ||
                is_timeout_with_kill_after(process)) {
-      if (signal != SIGCONT && handles_signal(process.pid, signal)) spared.insert(process.pid);
+      // The handlers of a hidden process are unknown. If it has none, and the signal ends it, its
+      // children are terminated with the other remaining processes.
+      if (signal != SIGCONT && (process.is_hidden || handles_signal(process.pid, signal)))
+        spared.insert(process.pid);
       is_allowed &= signal_process(process, family, signal);
     }
   }

@@ -15,6 +15,8 @@ struct Process {
   pid_t pid = 0, parent = 0, group = 0, session = 0;
   char state = 0;
   std::string name;
+  /// True if /proc hides the process. Its state and its name are then unknown.
+  bool is_hidden = false;
 };
 
 /// Finds and signals the command and the processes that it has started.
@@ -23,7 +25,8 @@ struct Process {
 /// session with one of them. A process whose parent has ended, and that has a session of its own,
 /// is a daemon and is not part of the tree. The processes are found in /proc, among the descendants
 /// of this process, which is a child subreaper. Without a /proc for this PID namespace, only the
-/// command can be signalled.
+/// command can be signalled. A process that /proc hides is found through its parent's list of
+/// children. If the parent is hidden too, the process is found only after that parent has ended.
 ///
 /// Wrappers (timeout, sudo, su, runuser) would repeat a termination signal, or send it to the
 /// running step of a script. So the signal goes to the wrapped command instead of the wrapper.
