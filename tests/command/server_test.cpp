@@ -295,5 +295,29 @@ TEST_F(ServerOfCommand, HasNoDefaultInANestedCall) {
   EXPECT_THAT(err(), HasSubstr("a nested redis-lock has no default server"));
 }
 
+TEST_F(ServerOfCommand, IsQuotedIfItRefusesARenewalOrARelease) {
+  const auto run_until_refused = [&](Words words, bool ends_by_itself) {
+    for (const auto* const signal : {"ready", "go"}) std::filesystem::remove(file(signal));
+    redis.command("FLUSHALL");
+    redis.command("ACL", "SETUSER", "default", "+@all");
+    words.insert(words.end(), {"--expire", ends_by_itself ? "1m" : "2s", "--grace", "100ms", name,
+                               "--", "/bin/sh", "-c", until_signalled() + "; exit 3"});
+    auto child = start(words);
+    EXPECT_TRUE(exists("ready"));
+    redis.command("ACL", "SETUSER", "default", "-@scripting");
+    if (ends_by_itself) go();
+    return status_of(child);
+  };
+  for (const auto& kind :
+       std::vector<Words>{{"run"}, {"once", "--every", "1h"}, {"run", "--slots", "2"}}) {
+    SCOPED_TRACE(::testing::PrintToString(kind));
+    EXPECT_EQ(run_until_refused(kind, true), 3);
+    EXPECT_THAT(err(),
+                ::testing::ContainsRegex("could not be freed.*\nredis-lock: unlock.*NOPERM"));
+    EXPECT_EQ(run_until_refused(kind, false), 75);
+    EXPECT_THAT(err(), ::testing::ContainsRegex("redis-lock: the last renewal failed: .*NOPERM"));
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -264,17 +264,16 @@ std::optional<int> next_signal_that_ends_wait(const Signals& signals) {
 
 }  // namespace
 
-std::error_code unlock(const LockOrPermit& lockable, const RunOptions& run, bool has_run) {
-  return lockable.visit([&](auto& lock) {
-    std::error_code error;
-    lock.unlock(error);
-    if (has_run || run.at_least.count() == 0) return error;
-    try {
-      (void)lock.reset(lock.id());
-    } catch (const Error&) {  // it stays for that time
-    }
-    return error;
-  });
+std::optional<Error> unlock(const LockOrPermit& lockable, const RunOptions& run, bool has_run) {
+  std::optional<Error> error;
+  redis_lock::detail::report_errors([&](const Error& thrown) { error = thrown; },
+                                    [&] { lockable.state().release(); });
+  if (has_run || run.at_least.count() == 0) return error;
+  try {
+    (void)lockable.visit([](auto& lock) { return lock.reset(lock.id()); });
+  } catch (const Error&) {  // it stays for that time
+  }
+  return error;
 }
 
 void abandon_wait(LockOrPermit lockable) {

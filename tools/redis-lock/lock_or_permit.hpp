@@ -25,6 +25,7 @@ template <class Base>
 class Cancellable : public Base {
  public:
   using Base::Base;
+  using Base::state;
 
   /// Waits like try_lock_for(), but returns false as soon as `cancellation` is requested.
   [[nodiscard]] bool try_lock_unless_cancelled(std::chrono::milliseconds limit,
@@ -50,6 +51,13 @@ struct LockOrPermit {
   auto visit(const Use& use) const {
     return permit ? use(*permit) : use(as_lock());
   }
+  /// Returns the library's state of the lock or the permit, which knows the reasons for failures.
+  /// The public way to a failed renewal, on_event, would start a thread at each renewal, and that
+  /// thread would count against the job's limit on tasks.
+  [[nodiscard]] auto& state() const {
+    if (permit) return permit->state();
+    return once ? once->state() : lock->state();
+  }
   [[nodiscard]] bool is_owned() const {
     return visit([](const auto& each) { return each.owns_lock(); });
   }
@@ -73,6 +81,7 @@ void abandon_wait(LockOrPermit lockable);
 
 /// Releases the lock or the permit, and returns the error of the release, if any. If `has_run` is
 /// false, no command was started, and --at-least does not keep the lock.
-std::error_code unlock(const LockOrPermit& lockable, const RunOptions& run, bool has_run);
+std::optional<redis_lock::Error> unlock(const LockOrPermit& lockable, const RunOptions& run,
+                                        bool has_run);
 
 }  // namespace redis_lock_command

@@ -24,6 +24,7 @@ struct Marker {
 class InspectableOnce : public redis_lock::detail::Once {
  public:
   using Once::Once;
+  using Once::state;
 
   /// Returns the marker, or nothing if there is none. Throws redis_lock::Error if Redis refuses, or
   /// is still unreachable after `retry_for`.

@@ -70,6 +70,12 @@ bool was_sent_by_terminal(const signalfd_siginfo& signal) {
   }
 }
 
+/// Prints why the latest renewal has failed. Prints nothing if it has succeeded.
+void log_renewal_failure(const LockOrPermit& lockable) {
+  if (const auto failure = lockable.state().latest_lease()->latest_renewal_failure())
+    log_line("the last renewal failed: " + printable(failure->text));
+}
+
 /// Supervises the running command: forwards signals to it, and terminates it if the lock is lost.
 class Supervisor {
  public:
@@ -123,6 +129,7 @@ class Supervisor {
     guardian_.terminate_command(is_lost ? Clock::now() + run_.grace : expires_at);
     log_line("the lock \"" + printable(run_.lock_name()) + "\" " +
              (is_lost ? "was lost: ending the command" : "cannot be renewed: ending the command"));
+    log_renewal_failure(lockable_);
   }
 
   /// Forwards a signal to the command, unless the terminal has already sent it there.
@@ -296,18 +303,21 @@ ExitResult finish_run(const LockOrPermit& lockable, const std::atomic<bool>& los
   // The lease may expire while the marker is retried. The command has ended by then, so report the
   // failure of the marker, and not a lost lock.
   const bool has_marker_failed = not_marked && not_marked->code() != errc::lease_lost;
-  if (!has_marker_failed &&
-      (lost || outcome.was_terminated_for_loss || error == errc::lease_lost)) {
-    if (!outcome.was_terminated_for_loss)
+  const bool release_found_loss = error && error->code() == errc::lease_lost;
+  if (!has_marker_failed && (lost || outcome.was_terminated_for_loss || release_found_loss)) {
+    if (!outcome.was_terminated_for_loss) {
       log_line("the lock \"" + printable(run.lock_name()) +
                "\" was lost before the command had ended");
+      log_renewal_failure(lockable);
+    }
     return {Status::lock_lost};
   }
   // The command did all its work under the lock, so its exit status stands even if the release
   // fails.
-  if (error && error != errc::lease_lost) {
+  if (error && !release_found_loss) {
     log_line('"' + printable(run.lock_name()) +
-             "\" could not be freed, its lease will end: " + printable(error.message()));
+             "\" could not be freed, its lease will end: " + printable(error->code().message()));
+    log_line(printable(error_text(*error)));
   }
   if (not_marked) {
     log_line('"' + printable(run.name) + "\" has run, but may run again in this period");
