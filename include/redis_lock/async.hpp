@@ -93,7 +93,7 @@ class Waiting {
 /// has returned. If a callback is running, ~Lock() waits until it returns, unless the callback
 /// itself destroys the lock. Waits that this callback starts are cancelled too. So do not destroy
 /// the lock while you hold a mutex that the callback takes: that would deadlock. If a wait begins
-/// during ~Lock(), the destructor waits neither for its callback nor for its on_wait_ended.
+/// during ~Lock(), the destructor does not wait for its callback.
 ///
 /// **Memory.** If memory runs out during the wait, `error` has the code errc::connection_failed,
 /// provided that enough memory is left for an Error.

@@ -3,6 +3,7 @@
 
 #include "integration/async.hpp"
 #include "role_fault.hpp"
+#include "support/await_sleep.hpp"
 
 namespace redis_lock_test {
 namespace {
@@ -205,6 +206,89 @@ TEST_F(ClosingLock, GivesNoGuardForAnExpiredLease) {
   EXPECT_TRUE(servers.are_waiting(1));
   redis.command("DEL", key);
   wait->cancel();
+}
+
+/// A report to on_wait_ended or on_error that is running on a callback thread during ~Lock().
+class ReportOfAClosingLock : public ClosingLock {
+ protected:
+  /// Returns options whose reports run until the test lets them end.
+  [[nodiscard]] Options with_slow_reports() {
+    Options options;
+    const auto report = [this](const auto&) {
+      is_running = true;
+      (void)eventually([this] { return may_end.load(); });
+      is_running = false;
+    };
+    options.on_wait_ended = report;
+    options.on_error = report;
+    return options;
+  }
+  /// Runs `work` on a callback thread, and waits until a report has begun.
+  [[nodiscard]] bool reports_from_callback(const std::function<void()>& work) {
+    async_lock(other, [work](const Error*, std::unique_lock<Lock>) { work(); });
+    return eventually([this] { return is_running.load(); });
+  }
+  /// Destroys the lock, and expects that the destructor returns only after the report.
+  void expect_destructor_to_wait() {
+    bool was_running = true;
+    destructor = start_and_await_sleep([&] {
+      lock.reset();
+      was_running = is_running;
+    });
+    std::this_thread::sleep_for(100ms);  // time for a destructor that does not wait to return
+    may_end = true;
+    destructor.join();
+    EXPECT_FALSE(was_running);
+  }
+
+  std::atomic<bool> is_running{false}, may_end{false};
+  Lock other{client, name + "-other"};
+};
+
+TEST_F(ReportOfAClosingLock, IsAwaitedIfAWaitOfACallbackHasEnded) {
+  lock = std::make_unique<Lock>(client, name, with_slow_reports());
+  redis.command("SET", key, "another", "PX", 60000);
+  ASSERT_TRUE(reports_from_callback([&its = *lock] { (void)its.try_lock(); }));
+  expect_destructor_to_wait();
+}
+
+TEST_F(ReportOfAClosingLock, IsAwaitedIfAnUnlockOfACallbackHasFailed) {
+  lock = std::make_unique<Lock>(client, name, with_slow_reports());
+  lock->lock();
+  redis.command("DEL", key);
+  ASSERT_TRUE(reports_from_callback([&its = *lock] { its.unlock(); }));
+  expect_destructor_to_wait();
+}
+
+TEST_F(ReportOfAClosingLock, IsAwaitedIfItsWaitBeganDuringTheDestruction) {
+  auto options = with_slow_reports();
+  std::atomic<bool> is_asynchronous{false};
+  options.on_wait_ended = [&, slow = options.on_wait_ended](const redis_lock::EndedWait& wait) {
+    if (is_asynchronous) slow(wait);
+  };
+  lock = std::make_unique<Lock>(client, name, options);
+  std::promise<void> begun;
+  async_lock(*lock, [&, &its = *lock](const Error*, std::unique_lock<Lock> guard) {
+    guard.unlock();
+    begun.set_value();
+    EXPECT_TRUE(is_refused(its));
+    is_asynchronous = true;
+    async_lock(its, [](const Error*, std::unique_lock<Lock>) {});
+    EXPECT_TRUE(eventually([this] { return is_running.load(); }));
+  });
+  begun.get_future().wait();
+  expect_destructor_to_wait();
+}
+
+TEST_F(ReportOfAClosingLock, MayDestroyTheLock) {
+  const auto destroy = [this](const Error&) {
+    lock.reset();
+    is_running = true;
+  };
+  lock = std::make_unique<Lock>(client, name, with(&Options::on_error, destroy));
+  lock->lock();
+  redis.command("DEL", key);
+  EXPECT_TRUE(reports_from_callback([&its = *lock] { its.unlock(); }));
 }
 
 }  // namespace

@@ -81,6 +81,30 @@ TEST_F(ProcessExit, MayBeginInACallback) {
   EXPECT_TRUE(redis.exists(key + "-3")) << "the main thread was still running";
 }
 
+TEST_F(ProcessExit, MayBeginInAReportThatADestructorAwaits) {
+  Child child{[&]() -> int {
+    static const Client client{server.uri()};
+    static std::atomic<bool> is_reporting{false};
+    const auto exit = [](const Error&) {
+      is_reporting = true;
+      std::this_thread::sleep_for(200ms);  // until the owner waits in ~Lock()
+      std::exit(7);
+    };
+    static Lock outer{client, name + "-outer"};
+    static const std::jthread owner{[&] {  // exit() joins this thread
+      Lock inner{client, name, with(&Options::on_error, exit)};
+      async_lock(outer, [&](const Error*, std::unique_lock<Lock>) {
+        const std::lock_guard guard{inner};
+        (void)redis.integer("DEL", key);
+      });
+      (void)eventually([] { return is_reporting.load(); });
+    }};
+    std::this_thread::sleep_for(patience);
+    return 1;
+  }};
+  EXPECT_EQ(end_of(child), exit_with(7));
+}
+
 TEST_F(ProcessExit, RightAfterAnAsynchronousUnlockLeavesNoLockHeld) {
   constexpr auto distance = 100ms;
   Proxy distant{server.endpoint()};

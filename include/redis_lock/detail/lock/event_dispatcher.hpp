@@ -20,6 +20,7 @@
 
 #include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
@@ -137,11 +138,13 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   }
 
   /// Calls on_error on this thread, unless the dispatcher is closed.
-  void notify_error(const Error& error) const noexcept {
+  void notify_error(const Error& error) noexcept {
+    const DirectCall call{*this};
     if (const auto function = copy_under_mutex(on_error_)) invoke_callback(*function, error);
   }
   /// Calls on_wait_ended on this thread, unless the dispatcher is closed.
-  void notify_ended_wait(const EndedWait& wait) const noexcept {
+  void notify_ended_wait(const EndedWait& wait) noexcept {
+    const DirectCall call{*this};
     if (const auto functions = copy_under_mutex(user_callbacks_))
       invoke_callback(functions->on_wait_ended, wait);
   }
@@ -185,7 +188,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   }
 
   /// Shuts the dispatcher down. Waits for a running callback, unless called from that callback.
-  /// Then delivers the queued events, except renewal events, and destroys the callbacks.
+  /// Then delivers the queued events, except renewal events, and destroys the callbacks. Finally
+  /// waits for each DirectCall on another callback thread, unless the program is exiting.
   ///
   /// If `assumed_end` is set, and no end of its acquisition has been reported, it is delivered
   /// last.
@@ -206,6 +210,10 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     rest.swap(queue_);
     functions.swap(user_callbacks_);
     on_error.swap(on_error_);
+    // The callback may call exit(), where a static destructor may join this thread. Nothing
+    // announces the start of exit(), so this wait polls.
+    while (is_other_thread_in_direct_call() && !ExitState::is_any_thread_exiting())
+      delivery_ended_.wait_until(guard, Time::clock::now() + milliseconds{1});
   }
 
  private:
@@ -213,6 +221,27 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     std::function<void(const Event&)> on_event;
     std::function<void(std::error_code)> on_lost;
     std::function<void(const EndedWait&)> on_wait_ended;
+  };
+  /// Scope guard for a callback that bypasses the queue. On a callback thread, the application
+  /// cannot know when that callback ends, so the scope is listed for close() to wait for.
+  struct DirectCall : Pinned {
+    explicit DirectCall(EventDispatcher& of) : dispatcher(of) {
+      if (!is_listed) return;
+      const std::lock_guard guard{dispatcher.mutex_};
+      next = std::exchange(dispatcher.direct_calls_, this);
+    }
+    ~DirectCall() {
+      if (!is_listed) return;
+      const std::lock_guard guard{dispatcher.mutex_};
+      auto** link = &dispatcher.direct_calls_;
+      while (*link != this) link = &(*link)->next;
+      *link = next;
+    }
+
+    EventDispatcher& dispatcher;
+    const bool is_listed = dispatcher.this_thread_.is_in_callback();
+    const std::uint64_t thread = dispatcher.this_thread_.number();
+    DirectCall* next = nullptr;
   };
   using Notifications = std::list<Notification>;
   enum class Phase : unsigned char { open, closing, closed };
@@ -267,6 +296,11 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   [[nodiscard]] bool is_other_thread_delivering() const noexcept {
     return delivering_thread_ != 0 && delivering_thread_ != this_thread_.number();
+  }
+  [[nodiscard]] bool is_other_thread_in_direct_call() const noexcept {
+    const auto* call = direct_calls_;
+    while (call && call->thread == this_thread_.number()) call = call->next;
+    return call != nullptr;
   }
   /// Returns whether the event is next in order. An `acquired` event is next once the end of the
   /// previous acquisition has been delivered, or during close(). Any other event is next if it
@@ -365,7 +399,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   // The next two are null if no such callback is set, and after close().
   std::shared_ptr<const Callbacks> user_callbacks_;
   std::shared_ptr<const OnError> on_error_;
-  Notifications queue_;  // the queue of undelivered notifications
+  Notifications queue_;                 // the queue of undelivered notifications
+  DirectCall* direct_calls_ = nullptr;  // the list of running direct calls on callback threads
   Phase phase_ = Phase::open;
   /// The number of the thread that is delivering an event, or 0 if none is.
   std::uint64_t delivering_thread_ = 0;
