@@ -28,6 +28,16 @@ class QuorumFault : public ::testing::Test {
       nodes.clients("connect_timeout=200&command_timeout=200&retry_for=20s");
 };
 
+TEST_F(QuorumFault, IdleConnectionsThatTheNodesHaveClosedLimitNoExtension) {
+  QuorumLock lock{nodes.clients(), name, leased_for(20s)};
+  ASSERT_TRUE(nodes.hold_on_all(lock));
+  ASSERT_TRUE(eventually(all_others_sleep));  // the slowest node has replied, too
+  nodes.command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
+  lock.extend();
+  lock.extend(1h);
+  EXPECT_GT(lock.expires_at(), steady_clock::now() + 30min);
+}
+
 /// Two nodes of five that are killed, or frozen.
 struct QuorumMinority : QuorumFault, ::testing::WithParamInterface<Harm> {
   QuorumMinority() : QuorumFault(5) {}
