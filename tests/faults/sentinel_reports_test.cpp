@@ -3,7 +3,10 @@
 
 #include <deque>
 
+#include <redis_lock/testing.hpp>
+
 #include "faults.hpp"
+#include "integration/async.hpp"
 #include "support/sentinel.hpp"
 
 namespace redis_lock_test {
@@ -40,6 +43,21 @@ class SentinelReports : public ::testing::Test {
   Member first{""}, second{""};
   std::deque<SentinelProcess> sentinels;
 };
+
+TEST_F(SentinelReports, AreRequestedForARealLockButNotForAFakeOne) {
+  const Client client{start_sentinels(1)};
+  const auto connections = [&] { return sentinels[0].redis().info("total_connections_received"); };
+  const auto before = connections();
+  redis_lock::FakeLock fake{client, "job", renewed_for(renewable_lease)};
+  ASSERT_TRUE(acquired(fake).guard);
+  fake.lock();
+  ASSERT_TRUE(renews(client));
+  EXPECT_EQ(connections(), before);
+
+  Lock lock{client, "job"};
+  EXPECT_TRUE(acquired(lock).guard);
+  EXPECT_TRUE(are_listened_to());
+}
 
 TEST_F(SentinelReports, OfOneRepointedSentinelDoNotOutvoteTheOthers) {
   const Client client{start_sentinels(3)};

@@ -386,11 +386,10 @@ TEST_F(FakeLocks, OnAnotherPortAreIndependent) {
 }
 
 TEST_F(FakeLocks, OnTwoMastersOfTheSameSentinelsAreIndependent) {
-  const auto options = Options::fixed_lease(1h);  // starts no thread that would watch the Sentinels
-  FakeLock first{"redis+sentinel://127.0.0.1:1/first", name, options};
+  FakeLock first{"redis+sentinel://127.0.0.1:1/first", name};
   first.lock();
-  EXPECT_TRUE((FakeLock{"redis+sentinel://127.0.0.1:1/second", name, options}.try_lock()));
-  EXPECT_FALSE((FakeLock{"redis+sentinel://127.0.0.1:1/first", name, options}.try_lock()));
+  EXPECT_TRUE((FakeLock{"redis+sentinel://127.0.0.1:1/second", name}.try_lock()));
+  EXPECT_FALSE((FakeLock{"redis+sentinel://127.0.0.1:1/first", name}.try_lock()));
 }
 
 TEST_F(FakeLocks, InANamespaceExcludeALockWithTheEquivalentPrefix) {
