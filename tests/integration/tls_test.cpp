@@ -1,7 +1,9 @@
 #include "over_tls.hpp"
 
+#include <dlfcn.h>
 #include <sys/stat.h>
 
+#include <atomic>
 #include <csignal>
 #include <cstdio>
 #include <fstream>
@@ -12,6 +14,16 @@
 
 #include "support/awaited.hpp"
 #include "support/no_lock_analysis.hpp"
+
+namespace {
+/// True if SSL_free() imitates a hiredis that sends TLS's closing message when it frees a context.
+std::atomic<bool> sends_closing_message{false};
+}  // namespace
+
+extern "C" void SSL_free(SSL* session) {
+  if (session && sends_closing_message) ::SSL_shutdown(session);
+  reinterpret_cast<void (*)(SSL*)>(::dlsym(RTLD_NEXT, "SSL_free"))(session);
+}
 
 namespace redis_lock_test {
 namespace {
@@ -319,6 +331,22 @@ TEST_F(TlsLock, StopsWaitingWhenAskedTo) {
   EXPECT_TRUE(lock.try_lock());
 }
 #endif
+
+TEST_F(OverTls, AStoppedWaitRaisesNoSignalIfHiredisSendsTheClosingMessage) {
+  redis.command("SET", "lock:x", "somebody");
+  Child child{[&] {
+    std::signal(SIGPIPE, SIG_DFL);
+    sends_closing_message = true;
+    Lock lock{endpoint(), "x"};
+    std::stop_source source;
+    const std::jthread stopper{[&] {
+      (void)eventually([&] { return redis.info("blocked_clients") == 1; });
+      source.request_stop();
+    }};
+    return lock.lock(source.get_token()) ? 1 : 0;
+  }};
+  EXPECT_EQ(child.exit_code(), 0);
+}
 
 class TlsServerGone : public OverTls {
  protected:
