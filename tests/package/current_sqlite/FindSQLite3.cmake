@@ -1,0 +1,3 @@
+# Imitates the module of CMake 4.3, without the target SQLite::SQLite3 that it deprecates.
+set(SQLite3_FOUND TRUE)
+add_library(SQLite3::SQLite3 INTERFACE IMPORTED)
