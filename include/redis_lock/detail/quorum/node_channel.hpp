@@ -224,8 +224,6 @@ class NodeChannel {
       if (++first.received_replies > 1) blpop_timers_.nudge_timer.hurry(now);  // a BLPOP has ended
       if (first.received_replies == first.expected_replies) complete_oldest_request(now);
     }
-    // Resend any release of an earlier user of this connection that got NOSCRIPT.
-    if (!connection_->has_pending_replies() && requests_.empty()) connection_->receive_pending();
   } catch (const Failure& why) {
     fail_and_disconnect(why);
   }
