@@ -18,7 +18,6 @@
 #include <memory>
 #include <mutex>
 #include <system_error>
-#include <thread>
 #include <utility>
 #include <variant>
 
@@ -119,13 +118,16 @@ int main(int argc, char** argv) try {
   serve(client, 10s);
 
   std::promise<void> begun;
-  asio::co_spawn(context, lead(client, begun), asio::detached);
+  auto has_begun = begun.get_future();
+  asio::co_spawn(context, lead(client, begun), [&begun](const std::exception_ptr& failure) {
+    if (failure) begun.set_exception(failure);  // otherwise main() would wait forever
+  });
   context.restart();
-  std::thread loop{[&context] { context.run(); }};
-  begun.get_future().wait();
+  auto loop = std::async(std::launch::async, [&context] { context.run(); });
+  has_begun.get();
   std::cout << "an operator frees the lock\n";
   theirs.reset();
-  loop.join();
+  loop.get();
 } catch (const std::exception& error) {
   std::cerr << "asio_service: " << error.what() << '\n';
   return 1;
