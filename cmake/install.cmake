@@ -1,7 +1,8 @@
 # The install rules of the component "dev": the headers, the CMake package with its Findhiredis, two
-# pkg-config files, and the static library for redis_lock_compiled.pc. The redis-lock command is the
-# separate component "command".
+# pkg-config files, the static library for redis_lock_compiled.pc, and the manual. The redis-lock
+# command is the separate component "command".
 include(GNUInstallDirs)
+include(cmake/manual.cmake)
 
 set(package_dir "${CMAKE_INSTALL_DATADIR}/cmake/redis_lock")
 
@@ -10,6 +11,7 @@ install(DIRECTORY include/ DESTINATION "${CMAKE_INSTALL_INCLUDEDIR}"
   COMPONENT dev FILES_MATCHING PATTERN "*.hpp")
 install(EXPORT redis_lock-targets NAMESPACE redis_lock:: DESTINATION "${package_dir}" COMPONENT dev)
 install(FILES ${package_files} DESTINATION "${package_dir}" COMPONENT dev)
+redis_lock_install_manual(dev libredis-lock-dev include/redis_lock INCLUDEDIR redis_lock)
 
 # The static library is for users of pkg-config; CMake projects compile the library with their own
 # flags. Its symbols are hidden, so that a shared library does not export them. Meson needs its own

@@ -31,7 +31,7 @@ background, and their loss is told. Redis Sentinel, Redis Cluster, a majority
 of independent servers, fencing tokens and guarded writes are supported.
 .
 This package contains the headers, which can be used alone, the compiled
-library, and what CMake and pkg-config need to find them.]])
+library, what CMake and pkg-config need to find them, and the manual.]])
 
 set(CPACK_PROJECT_CONFIG_FILE "${PROJECT_SOURCE_DIR}/cmake/packaging/when_cpack_starts.cmake")
 if(TARGET redis-lock)
@@ -64,8 +64,6 @@ string(REPLACE "\n" "\n " license_text " ${license_text}")
 configure_file(cmake/packaging/copyright.in packaging/copyright @ONLY)
 
 include(cmake/packaging/gzipped.cmake)
-configure_file(CHANGELOG.md packaging/changelog COPYONLY)
-gzipped(changelog "${PROJECT_BINARY_DIR}/packaging/changelog")
 
 # Debian's changelog names the maintainer, so maintainer.cmake writes it when cpack starts.
 string(TIMESTAMP CPACK_REDIS_LOCK_DATE "%a, %d %b %Y %H:%M:%S +0000" UTC)  # respects SOURCE_DATE_EPOCH
@@ -74,9 +72,15 @@ set(debian_changelog "${PROJECT_BINARY_DIR}/packaging/changelog.Debian.gz")
 
 foreach(component IN LISTS CPACK_COMPONENTS_ALL)
   string(TOUPPER ${component} upper)
-  install(FILES "${PROJECT_BINARY_DIR}/packaging/copyright" "${changelog}" "${debian_changelog}"
-    DESTINATION "${CMAKE_INSTALL_DATADIR}/doc/${CPACK_DEBIAN_${upper}_PACKAGE_NAME}"
+  set(in_package DESTINATION "${CMAKE_INSTALL_DATADIR}/doc/${CPACK_DEBIAN_${upper}_PACKAGE_NAME}"
     COMPONENT ${component} EXCLUDE_FROM_ALL OPTIONAL)
+  install(FILES "${PROJECT_BINARY_DIR}/packaging/copyright" "${debian_changelog}" ${in_package})
+
+  # The changelog lies beside the component's manual, so it takes the links of that copy.
+  configure_file("${PROJECT_BINARY_DIR}/manual/${component}/CHANGELOG.md" packaging/${component}_changelog COPYONLY)
+  gzipped(changelog "${PROJECT_BINARY_DIR}/packaging/${component}_changelog")
+  cmake_path(GET changelog EXTENSION extension)
+  install(FILES "${changelog}" RENAME changelog${extension} ${in_package})
 endforeach()
 
 include(CPack)

@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
 """Fails if a relative link in a Markdown file leads to no file, or to no heading in it: check_links.py <file>..."""
+import gzip
 import pathlib
 import re
 import sys
 
 
 def prose(page):
-    return re.sub(r"^```.*?^```$", "", page.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
+    with (gzip.open if page.suffix == ".gz" else open)(page, "rt", encoding="utf-8") as file:
+        return re.sub(r"^```.*?^```$", "", file.read(), flags=re.MULTILINE | re.DOTALL)
 
 
 def anchors(page):

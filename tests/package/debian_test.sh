@@ -55,6 +55,7 @@ expect_field "$dev" Depends "libhiredis-dev (>= 0.14)"
 dpkg-deb -x "$dev" "$root"
 expect_files "$root/usr" include/redis_lock/{redis_lock,detail/client/client_state}.hpp share/pkgconfig/redis_lock.pc \
   share/cmake/redis_lock/redis_lock-config.cmake share/doc/libredis-lock-dev/{copyright,changelog.gz,changelog.Debian.gz}
+"$here/manual_test.sh" "$root/usr" libredis-lock-dev
 [[ ! -e $root/usr/bin ]] || fail "the program is in libredis-lock-dev"
 
 # The program, where it is built: in a package of its own, which depends on the libraries that it is linked with.
@@ -67,6 +68,7 @@ if grep -q 'CPACK_COMPONENTS_ALL ".*command' "$build/CPackConfig.cmake"; then
   expect_files "$work/command/usr" bin/redis-lock share/man/man1/redis-lock.1.gz \
     share/{bash-completion/completions/redis-lock,zsh/vendor-completions/_redis-lock,fish/vendor_completions.d/redis-lock.fish} \
     share/doc/redis-lock/{copyright,changelog.gz,changelog.Debian.gz}
+  "$here/manual_test.sh" "$work/command/usr" redis-lock
   [[ ! -e $work/command/usr/include ]] || fail "headers are in the package redis-lock"
   "$work/command/usr/bin/redis-lock" --version
 

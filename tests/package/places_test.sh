@@ -35,6 +35,7 @@ for headers in "$prefix/include/of_its_own" "$work/absolute/include"; do
   install_to "$prefix" "${headers#"$prefix/"}"
   [[ -e $headers/redis_lock/redis_lock.hpp ]] || fail "no headers in $headers"
   expect_includedir "$headers" "$prefix/share/pkgconfig"
+  "$project/tests/package/manual_test.sh" "$prefix" libredis-lock-dev
   configure "$project/tests/package/find_package" -DCMAKE_PREFIX_PATH="$prefix" -DCMAKE_EXPORT_COMPILE_COMMANDS=ON
   grep -qF -- "-isystem $headers " "$work/find_package/compile_commands.json" || fail "CMake does not lead to $headers"
 done

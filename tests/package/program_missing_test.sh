@@ -29,7 +29,8 @@ expect_headers_alone() {
   rm -rf "$work/prefix" "$work/packages"
   said=$(cmake --install "$build" --prefix "$work/prefix"; cpack -G DEB --config "$build/CPackConfig.cmake" -B "$work/packages")
   [[ -s $work/prefix/include/redis_lock/redis_lock.hpp ]] || fail "no headers are installed"
-  [[ ! -e $work/prefix/bin && ! -e $work/prefix/share/man ]] || fail "the program, or its manual page, is installed"
+  [[ ! -e $work/prefix/bin && ! -e $work/prefix/share/man && ! -e $work/prefix/share/doc/redis-lock ]] ||
+    fail "the program, or its manual, is installed"
   packages=("$work"/packages/*.deb)
   [[ ${packages[*]} == "$work"/packages/libredis-lock-dev_*.deb ]] || fail "not the headers alone: ${packages[*]}"
   ! PKG_CONFIG_PATH=$work/prefix/share/pkgconfig pkg-config --libs redis_lock_compiled | grep -e -lredis_lock ||
