@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Checks the format of all C++ files with clang-format, and all headers with clang-tidy. It also
-# checks the runner in tests/mistakes with clang-tidy, mypy and flake8:
+# Checks the format of all C++ files with clang-format. Lints every file of the project that
+# not_linted.txt does not list: C++ with clang-tidy, shell scripts with shellcheck, and Python with
+# flake8. mypy checks those Python files that are outside tests/ or in tests/mistakes.
 #   tests/lint.sh          reports problems, and changes nothing
 #   tests/lint.sh --fix    corrects the format
 # The script needs no build. On Debian 12, it first installs missing packages (as root, or through
@@ -12,8 +13,10 @@ set -euo pipefail
 
 cd "$(dirname "$0")/.."
 version=14  # Debian 12
+# shellcheck source=tests/support/common.sh
 source tests/support/common.sh
-install_missing clang-format clang-tidy libhiredis-dev libasio-dev libgtest-dev mypy flake8
+install_missing clang-format clang-tidy libhiredis-dev libasio-dev libgtest-dev libgmock-dev \
+  libboost-dev libseccomp-dev mypy flake8 shellcheck
 
 # of_version <program>: prints the command that runs the expected version of the program.
 of_version() {
@@ -37,27 +40,91 @@ elif (($# > 0)); then
   echo "usage: tests/lint.sh [--fix]" >&2
   exit 64
 fi
+
+# Prints the files of the project, including those that are not committed yet.
+project_files() {
+  if [[ -e .git ]]; then
+    git -c core.quotePath=false ls-files --cached --others --exclude-standard
+  else
+    find . -path ./build -prune -o -type f -printf '%P\n'
+  fi
+}
+
+# language_of <file>: prints c++, python, shell or nothing, by the file's name or its first line.
+language_of() {
+  local first_line=
+  [[ -f $1 ]] || return 0
+  read -r -n 100 first_line <"$1" || true
+  if [[ $1 =~ \.([ch]pp|[ch]|cc|cxx)$ ]]; then
+    echo c++
+  elif [[ $1 == *.py || $first_line == '#!'*python* ]]; then
+    echo python
+  elif [[ $1 =~ \.(ba)?sh$ || $first_line =~ ^#!.*[/\ ](ba|da)?sh($|\ ) ]]; then
+    echo shell
+  fi
+}
+
+formatted=() sources=() scripts=() modules=() typed_modules=()
+while read -r file; do
+  language=$(language_of "$file")
+  if [[ $language == c++ ]]; then formatted+=("$file"); fi
+  if [[ -z $language ]] || grep -qxF "$file" tests/not_linted.txt; then continue; fi
+  case $language:$file in
+    c++:include/redis_lock/*.hpp | c++:tests/mistakes/listener.cpp | c++:tests/mistakes/switches.hpp) ;;  # see below
+    c++:*) sources+=("$file") ;;
+    shell:*) scripts+=("$file") ;;
+    python:tests/mistakes/*) modules+=("$file") typed_modules+=("$file") ;;
+    python:tests/*) modules+=("$file") ;;
+    python:*) modules+=("$file") typed_modules+=("$file") ;;
+  esac
+done < <(project_files)
+
 heading "clang-format"
-find include tests examples tools \( -name '*.hpp' -o -name '*.cpp' \) -print0 | xargs -0 "$clang_format" "${form[@]}"
+"$clang_format" "${form[@]}" "${formatted[@]}"
+echo "clean"
+
+heading "shellcheck"
+shellcheck --external-sources --source-path=SCRIPTDIR "${scripts[@]}"
+echo "clean"
+
+# Debian's modules belong to Debian's interpreter, which need not be the first python3 on the PATH.
+heading "mypy and flake8"
+/usr/bin/python3 -m mypy --strict --no-error-summary --cache-dir=/dev/null --scripts-are-modules \
+  "${typed_modules[@]}"
+/usr/bin/python3 -m flake8 --max-line-length=100 "${modules[@]}"
+echo "clean"
+
+folder=$(mktemp -d)
+trap 'rm -r "$folder"' EXIT
+
+# tidy <argument>...: runs clang-tidy. Its error output is shown only after a failure, because it
+# otherwise only counts the warnings in third-party headers.
+tidy() {
+  "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' "$@" 2>"$folder/counts" || {
+    cat "$folder/counts" >&2
+    return 1
+  }
+}
+
+# Each file is checked alone, without the headers that it includes. The macros through which CMake
+# passes paths to the tests get empty values.
+heading "clang-tidy: programs and tests"
+mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' tests | sed 's/\(.*\)=.*/-D\1=""/' | sort -u)
+for file in "${sources[@]}"; do
+  checks='-clang-analyzer-*'
+  if [[ $file == tests/* ]]; then  # these checks give only noise in tests
+    checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
+  fi
+  tidy --checks="$checks" --header-filter='^$' "$file" \
+    -- -xc++ -std=c++20 -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
+done
 echo "clean"
 
 # One file includes every header, so that shared includes are parsed only once. C++20 enables the
 # overloads with std::stop_token. Two headers are left out: src.hpp needs
 # REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
-heading "clang-tidy"
-folder=$(mktemp -d)
-trap 'rm -r "$folder"' EXIT
+heading "clang-tidy: headers"
 (cd include && find . -name '*.hpp' ! -name src.hpp ! -name boost_asio.hpp | sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
-if ! "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' \
-  --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
-  -- -std=c++20 -Iinclude 2>"$folder/counts"; then
-  cat "$folder/counts" >&2
-  exit 1
-fi
-echo "clean"  # the file "counts" only counts warnings in third-party headers
-
-# Debian's modules belong to Debian's interpreter, which need not be the first python3 on the PATH.
-heading "mypy and flake8"
-/usr/bin/python3 -m mypy --strict --no-error-summary --cache-dir=/dev/null tests/mistakes
-/usr/bin/python3 -m flake8 --max-line-length=100 tests/mistakes
+tidy --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
+  -- -std=c++20 -Iinclude
 echo "clean"

@@ -29,7 +29,7 @@ tool_packages=(
   libcli11-dev nlohmann-json3-dev  # for the program redis-lock
   doxygen   # builds the reference
   gdb       # finds the frames of a lock() that docs/internals/architecture.md lists
-  clang-format clang-tidy mypy flake8  # tests/lint.sh
+  clang-format clang-tidy mypy flake8 shellcheck  # tests/lint.sh
   bash-completion zsh fish mandoc  # the completions of redis-lock, and its manual page
   jq python3-yaml  # for the recipes of redis-lock
   iproute2  # sets up the networks of the pairwise trials
