@@ -154,6 +154,7 @@ TEST_F(CacheCreation, MayChooseTheLifetime) {
   cache.erase(name);
   get(redis_lock::no_expiry);
   EXPECT_EQ(redis.integer("PTTL", "cache:" + name), -1);
+  EXPECT_EQ(cache.get(name), "cache:" + name);
 }
 
 TEST_F(CacheCreation, ReceivesTheHeldLock) {
