@@ -1,14 +1,29 @@
 // A suspended machine. These tests are a separate program, whose CLOCK_BOOTTIME jumps on demand.
-// CLOCK_MONOTONIC, on which threads sleep, does not jump.
+// CLOCK_MONOTONIC, on which threads sleep, does not jump. Its getentropy() can repeat itself, as in
+// the clones of a suspended machine.
 
 #include <dlfcn.h>
+#include <unistd.h>
 
+#include <cstring>
 #include <ctime>
+
+#include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/testing.hpp>
 
 #include "role_fault.hpp"
 
 namespace {
-std::atomic<std::time_t> suspended{0};  // in seconds
+std::atomic<std::time_t> suspended{0};      // in seconds
+std::atomic<int> repeated_random_calls{0};  // how many further calls get the same random bits
+}  // namespace
+
+extern "C" int getentropy(void* bytes, std::size_t size) {
+  static const auto get = reinterpret_cast<decltype(&getentropy)>(::dlsym(RTLD_NEXT, "getentropy"));
+  if (repeated_random_calls <= 0) return get(bytes, size);
+  --repeated_random_calls;
+  std::memset(bytes, 0x5a, size);
+  return 0;
 }
 
 extern "C" int clock_gettime(clockid_t clock, timespec* time) noexcept {
@@ -103,6 +118,32 @@ TEST_F(SuspendedLock, FindsTheServerWhenItWakesBetweenConnections) {
   servers.unblock();
   waiter.get();
   expect_owned(lock);
+}
+
+/// The holder relies on 99 % of a lease, so it gives up a lock that still has its id.
+TEST(SuspendedFakeLock, RefusesAGuardedWriteInTheLastPercentOfItsLease) {
+  const Client unconnected{"unix:///nowhere"};
+  redis_lock::FakeLock lock{unconnected, unique_name(), leased_for(1000h)};
+  bool has_written = false;
+  lock.run_scripts_by([&](std::string_view, const auto&, const auto&) {
+    has_written = true;
+    return redis_lock::Reply{};
+  });
+  lock.lock();
+  suspend_for(995h);
+  EXPECT_FALSE(lock.owns_lock());
+  EXPECT_EQ(lock.owner(), lock.id());
+  EXPECT_EQ(error_of([&] { lock.guarded_set("key", "value"); }), errc::lease_lost);
+  EXPECT_FALSE(has_written);
+}
+
+TEST(ClonedMachines, ChooseDifferentIdsFromTheSameRandomBits) {
+  repeated_random_calls = 2;
+  const auto first = redis_lock::detail::IdSource{}.next();
+  const auto chosen_by = steady_clock::now();
+  EXPECT_TRUE(eventually([&] { return steady_clock::now() > chosen_by; }));
+  EXPECT_NE(redis_lock::detail::IdSource{}.next(), first);
+  EXPECT_EQ(repeated_random_calls.exchange(0), 0) << "both ids come from getentropy()";
 }
 
 /// The clock's jumps let these tests exceed the wait limit of several locks without waiting.
