@@ -253,6 +253,29 @@ TEST_F(ReservedConnection, IsTheOneThatTheHolderIsUsing) {
   balancer.drop_connections();
 }
 
+/// The renewal is due after 1 s. It waits for half of the 1.9 s that are then left of the lease.
+TEST_F(ReservedConnection, ThatIsStuckDelaysARenewalOnlyForPartOfTheLease) {
+  Proxy network{server.endpoint()};
+  const Client client{network.uri("command_timeout=60s&retry_for=0")};
+  Lock held{client, "held", renewed_for(3s)}, other{client, "other"};
+  // After so slow a reply, the reserved connection may be in use for 3 s before it is overdue.
+  network.delay_replies(750ms);
+  other.lock();
+  network.delay_replies(0ms);
+  other.unlock();
+  held.lock();
+  network.refuse_connections();
+  EXPECT_THROW((void)other.locked(), Error) << "the only connection is now reserved";
+  network.refuse_connections(false);
+  network.hold("EVAL");
+  auto write = in_background([&] { return error_of([&] { held.guarded_set("result", "1"); }); });
+  EXPECT_TRUE(eventually([&] { return network.holds(); }));
+  EXPECT_TRUE(eventually([&] { return client.stats().renewed > 0 || !held.owns_lock(); }));
+  EXPECT_TRUE(held.owns_lock());
+  network.deliver_held();
+  EXPECT_FALSE(write.get());
+}
+
 TEST_F(ReservedConnection, IsNotTakenByAQuorumLock) {
   const RedisServer second, third;
   const Client client{server.uri()};
