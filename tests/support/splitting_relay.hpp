@@ -23,8 +23,8 @@ namespace redis_lock_test {
 /// push messages.
 class SplittingRelay : public Service {
  public:
-  explicit SplittingRelay(redis_lock::Endpoint server)
-      : Service(any_transport), server_(std::move(server)) {
+  explicit SplittingRelay(redis_lock::Endpoint server, Transport transport = any_transport)
+      : Service(transport), server_(std::move(server)) {
     endpoint_.username = server_.username;
     endpoint_.password = server_.password;
     endpoint_.database = server_.database;
