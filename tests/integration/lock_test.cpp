@@ -190,6 +190,7 @@ TEST_F(LockTimed, EndsSoonWhenTheClockIsSetForward) {
     WallClock::ahead = 0ns;
     by_thread ? lock.lock() : held_by_somebody();
     auto waiting = start_until(WallClock::now() + 1h);
+    EXPECT_TRUE(by_thread || are_waiting(1));  // a call that is not blocked yet reads the new time
     WallClock::ahead = 2h;
     ASSERT_EQ(waiting.wait_for(soon), std::future_status::ready);
     EXPECT_FALSE(waiting.get());
