@@ -141,11 +141,20 @@ def planted_header(path: str, text: str, mistakes: list[Mistake]) -> str:
     return text
 
 
-def make_copy(copy: Path, mistakes: list[Mistake]) -> None:
+def all_files() -> list[str]:
+    command = ['git', 'ls-files', '--cached', '--others', '--exclude-standard']
+    return subprocess.check_output(command, cwd=PROJECT, text=True).splitlines()
+
+
+def planted_files() -> list[str]:
+    """Returns the files that the copy may change. Needs no git checkout."""
+    headers = [str(path.relative_to(PROJECT)) for path in PROJECT.glob('include/**/*.hpp')]
+    return [*headers, 'tests/CMakeLists.txt']
+
+
+def make_copy(copy: Path, paths: list[str], mistakes: list[Mistake]) -> None:
     """Writes only the files that differ, so that a later run can reuse the build."""
-    paths = subprocess.check_output(
-        ['git', 'ls-files', '--cached', '--others', '--exclude-standard'], cwd=PROJECT, text=True)
-    for path in paths.splitlines():
+    for path in paths:
         source, target = PROJECT / path, copy / path
         if not source.is_file():
             continue

@@ -16,7 +16,8 @@ from plant import PROJECT, SITE_LIMIT
 
 WORK = PROJECT / 'build/mistakes'
 COPY = WORK / 'copy'
-FLAGS = ['-w', '-include', str(COPY / 'tests/mistakes/switches.hpp')]
+SWITCHES = 'tests/mistakes/switches.hpp'
+FLAGS = ['-w', '-include', str(COPY / SWITCHES)]
 PART_TIMEOUT = 600  # seconds, as in tests/CMakeLists.txt
 
 
@@ -50,14 +51,15 @@ class Failure:
     output: str
 
 
-def run_tool(*command: str) -> None:
-    if subprocess.run(command, cwd=COPY).returncode != 0:
-        raise SystemExit(f'Failed in {COPY}: {" ".join(command)}')
+def run_tool(*command: str, copy: Path = COPY) -> None:
+    if subprocess.run(command, cwd=copy).returncode != 0:
+        raise SystemExit(f'Failed in {copy}: {" ".join(command)}')
 
 
-def check_syntax() -> None:
+def check_syntax(copy: Path) -> None:
     run_tool('g++', '-std=c++20', '-fsyntax-only', '-DREDIS_LOCK_SEPARATE_COMPILATION', '-Iinclude',
-             *FLAGS, '-xc++', 'include/redis_lock/src.hpp')
+             '-w', '-include', str(PROJECT / SWITCHES), '-xc++', 'include/redis_lock/src.hpp',
+             copy=copy)
 
 
 def build(compilers: int) -> list[Part]:
