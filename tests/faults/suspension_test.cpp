@@ -120,6 +120,14 @@ TEST_F(SuspendedLock, FindsTheServerWhenItWakesBetweenConnections) {
   expect_owned(lock);
 }
 
+/// An overflow would turn a lease that has ended into one that never ends.
+TEST(SuspendedClock, StillConvertsTheEarliestAndTheLatestTimeExactly) {
+  using redis_lock::detail::to_steady;
+  suspend_for(1h);
+  EXPECT_EQ(to_steady(Clock::time_point::min()), steady_clock::time_point::min());
+  EXPECT_EQ(to_steady(Clock::time_point::max()), steady_clock::time_point::max());
+}
+
 /// The holder relies on 99 % of a lease, so it gives up a lock that still has its id.
 TEST(SuspendedFakeLock, RefusesAGuardedWriteInTheLastPercentOfItsLease) {
   const Client unconnected{"unix:///nowhere"};

@@ -1,5 +1,6 @@
 #include <chrono>
 #include <functional>
+#include <stdexcept>
 #include <thread>
 #include <vector>
 
@@ -45,6 +46,25 @@ TEST(Gate, RefusesAtTheDeadlineAndNotBefore) {
   EXPECT_FALSE(enter(gate, Time::min()));
   gate.leave();
   EXPECT_TRUE(gate.try_enter()) << "it was handed to a waiter that is gone";
+}
+
+TEST(Gate, StaysOccupiedIfTheClockOfAWaiterThrows) {
+  Gate gate;
+  ASSERT_TRUE(gate.try_enter());
+  const std::function<Time()> broken_clock = []() -> Time { throw std::runtime_error("no time"); };
+  EXPECT_THROW((void)enter(gate, {broken_clock, /*may_move=*/true}), std::runtime_error);
+  EXPECT_FALSE(gate.try_enter());
+  gate.leave();
+  EXPECT_TRUE(gate.try_enter()) << "it was handed to a waiter that is gone";
+}
+
+TEST(Gate, IsClosedForeverOnlyIfNobodyIsInside) {
+  Gate gate;
+  ASSERT_TRUE(gate.try_enter());
+  EXPECT_FALSE(gate.close_forever());
+  gate.leave();
+  EXPECT_TRUE(gate.close_forever());
+  EXPECT_FALSE(gate.try_enter());
 }
 
 TEST(Gate, IsHandedOverWithoutComingOpenInBetween) {

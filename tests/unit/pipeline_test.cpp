@@ -131,5 +131,24 @@ TEST_F(Pipelining, FinishesAnAsynchronousExchangeOnlyWithItsLastReply) {
   EXPECT_EQ(replies.front().text, "first");
 }
 
+/// A batch of renewals can be larger than the socket's buffer.
+TEST_F(Pipelining, SendsTheRestOfALargeAsynchronousRequest) {
+  const auto large = Commands{}.add({"GET", std::string(std::size_t{1} << 20U, 'x')});
+  const auto first = connection.begin_exchange(large, Time::clock::now());
+  std::thread server{[&] {
+    std::array<char, 16384> buffer{};
+    for (auto left = large.bytes().size(); left > 0;) {
+      const auto count = system::recv(sockets.peer(), buffer.data(), buffer.size(), 0);
+      ASSERT_GT(count, 0);
+      left -= static_cast<std::size_t>(count);
+    }
+    sockets.peer_sends(":0\r\n");
+  }};
+  Replies replies;
+  EXPECT_TRUE(eventually([&] { return connection.advance_exchange(first, replies); }));
+  system::shut_down(connection.socket());  // ends a server that still waits
+  server.join();
+}
+
 }  // namespace
 }  // namespace redis_lock_test

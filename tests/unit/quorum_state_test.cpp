@@ -90,6 +90,24 @@ TEST(MajorityRules, DoNotTakeALateExtensionForTheReplyToARelease) {
   EXPECT_TRUE(rule.on_reply(0, release, true, start));
 }
 
+TEST(MajorityRules, UndoAShorteningOnlyIfThatExtensionIsRefused) {
+  using Kind = NodeRequest::Kind;
+  const Time start{1s};
+  const NodeRequest set{Kind::set, "id", start, 100s}, shortening{Kind::extend, "id", start, 3s};
+  redis_lock::detail::MajorityRule rule{1};
+  rule.on_sent(0, set);
+  ASSERT_TRUE(rule.on_reply(0, set, true, start));
+  ASSERT_TRUE(rule.try_acquire(start));
+  rule.on_sent(0, shortening);
+  rule.on_refused(0);
+  EXPECT_EQ(rule.held_until(), start + 98'998ms);
+  rule.on_sent(0, shortening);
+  rule.on_unanswered(0);
+  rule.on_sent(0, {Kind::release, "id", start});
+  rule.on_refused(0);
+  EXPECT_EQ(rule.held_until(), start + 2968ms) << "the node may have run the extension";
+}
+
 /// A lock for which three nodes were just asked.
 class ThreeNodes : public ::testing::Test {
  protected:
