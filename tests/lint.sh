@@ -16,7 +16,8 @@ version=14  # Debian 12
 # shellcheck source=tests/support/common.sh
 source tests/support/common.sh
 install_missing clang-format clang-tidy libhiredis-dev libasio-dev libgtest-dev libgmock-dev \
-  libboost-dev libseccomp-dev mypy flake8 shellcheck
+  catch2 libboost-dev libcli11-dev libcpp-httplib-dev libseccomp-dev libsqlite3-dev \
+  nlohmann-json3-dev mypy flake8 shellcheck
 
 # of_version <program>: prints the command that runs the expected version of the program.
 of_version() {
@@ -43,7 +44,7 @@ fi
 
 # Prints the files of the project, including those that are not committed yet.
 project_files() {
-  if [[ -e .git ]]; then
+  if [[ -e .git ]] && git rev-parse 2>/dev/null; then
     git -c core.quotePath=false ls-files --cached --others --exclude-standard
   else
     find . -path ./build -prune -o -type f -printf '%P\n'
@@ -55,7 +56,7 @@ language_of() {
   local first_line=
   [[ -f $1 ]] || return 0
   read -r -n 100 first_line <"$1" || true
-  if [[ $1 =~ \.([ch]pp|[ch]|cc|cxx)$ ]]; then
+  if [[ $1 =~ \.([ch]|[chit]pp|cc|hh|[ch]xx|inl)$ ]]; then
     echo c++
   elif [[ $1 == *.py || $first_line == '#!'*python* ]]; then
     echo python
