@@ -10,13 +10,18 @@
 
 function(redis_lock_install_manual component package source folder installed)
   set(destination "${CMAKE_INSTALL_DATADIR}/doc/${package}")
-  file(GLOB files CONFIGURE_DEPENDS RELATIVE "${PROJECT_SOURCE_DIR}" "${PROJECT_SOURCE_DIR}/*.md")
-  set(patterns docs/*.md docs/*.svg examples/*.md examples/*.cpp examples/*.hpp examples/*.sh examples/*.yml
-    examples/*.service examples/*.timer)
-  list(TRANSFORM patterns PREPEND "${PROJECT_SOURCE_DIR}/")
-  file(GLOB_RECURSE nested_files CONFIGURE_DEPENDS RELATIVE "${PROJECT_SOURCE_DIR}" ${patterns})
-  list(APPEND files ${nested_files})
-  list(REMOVE_ITEM files CONTRIBUTING.md examples/quickstart.sh)  # both need a checkout
+  # The folders are named, because a recursive search would also find a build folder among them.
+  set(patterns README.md CHANGELOG.md SECURITY.md docs/*.md docs/internals/*.md docs/diagrams/*.svg
+    examples/*.md examples/*.cpp examples/*.hpp examples/*.sh examples/*.yml
+    examples/cron/*.sh examples/cron/*.yml examples/systemd/*.service examples/systemd/*.timer)
+  string(REGEX REPLACE "[[*?]" "[\\0]" literal_root "${PROJECT_SOURCE_DIR}")
+  set(files "")
+  foreach(pattern IN LISTS patterns)
+    file(GLOB found CONFIGURE_DEPENDS RELATIVE "${PROJECT_SOURCE_DIR}" "${literal_root}/${pattern}")
+    list(APPEND files ${found})
+  endforeach()
+  list(FILTER files EXCLUDE REGEX "/\\.")  # an editor's lock file may be a dangling link
+  list(REMOVE_ITEM files examples/quickstart.sh)  # it needs a checkout
 
   foreach(file IN LISTS files)
     cmake_path(GET file PARENT_PATH parent)
