@@ -43,8 +43,10 @@ auto with_error_context(std::string_view operation, std::string_view name, const
 /// Returns "host:port", with an IPv6 address in brackets.
 [[nodiscard]] inline std::string text_of(const Address& server) {
   const bool is_literal = server.host.find(':') != std::string::npos;  // an IPv6 address
-  const auto host = without_misplaced_password(server.host);
-  return (is_literal ? '[' + host + ']' : host) + ':' + std::to_string(server.port);
+  auto text = without_misplaced_password(server.host);
+  if (is_literal) text.insert(0, 1, '[').append("]");
+  text.append(":").append(std::to_string(server.port));
+  return text;
 }
 
 /// Returns the socket path or "host:port" of an endpoint that is a single server.
