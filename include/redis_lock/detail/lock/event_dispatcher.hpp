@@ -139,14 +139,18 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   /// Calls on_error on this thread, unless the dispatcher is closed.
   void notify_error(const Error& error) noexcept {
-    const DirectCall call{*this};
-    if (const auto function = copy_under_mutex(on_error_)) invoke_callback(*function, error);
+    const auto call = [&] {
+      if (const auto function = copy_under_mutex(on_error_)) invoke_callback(*function, error);
+    };
+    call_directly(FunctionRef<void()>{call});
   }
   /// Calls on_wait_ended on this thread, unless the dispatcher is closed.
   void notify_ended_wait(const EndedWait& wait) noexcept {
-    const DirectCall call{*this};
-    if (const auto functions = copy_under_mutex(user_callbacks_))
-      invoke_callback(functions->on_wait_ended, wait);
+    const auto call = [&] {
+      if (const auto functions = copy_under_mutex(user_callbacks_))
+        invoke_callback(functions->on_wait_ended, wait);
+    };
+    call_directly(FunctionRef<void()>{call});
   }
 
   /// Returns on_error if it must receive errors even after the lock object is destroyed, as with
@@ -222,26 +226,10 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     std::function<void(std::error_code)> on_lost;
     std::function<void(const EndedWait&)> on_wait_ended;
   };
-  /// Scope guard for a callback that bypasses the queue. On a callback thread, the application
-  /// cannot know when that callback ends, so the scope is listed for close() to wait for.
-  struct DirectCall : Pinned {
-    explicit DirectCall(EventDispatcher& of) : dispatcher(of) {
-      if (!is_listed) return;
-      const std::lock_guard guard{dispatcher.mutex_};
-      next = std::exchange(dispatcher.direct_calls_, this);
-    }
-    ~DirectCall() {
-      if (!is_listed) return;
-      const std::lock_guard guard{dispatcher.mutex_};
-      auto** link = &dispatcher.direct_calls_;
-      while (*link != this) link = &(*link)->next;
-      *link = next;
-    }
-
-    EventDispatcher& dispatcher;
-    const bool is_listed = dispatcher.this_thread_.is_in_callback();
-    const std::uint64_t thread = dispatcher.this_thread_.number();
-    DirectCall* next = nullptr;
+  /// An entry in the list of running calls: see call_directly().
+  struct DirectCall {
+    std::uint64_t thread;
+    DirectCall* next;
   };
   using Notifications = std::list<Notification>;
   enum class Phase : unsigned char { open, closing, closed };
@@ -267,6 +255,21 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
       const std::shared_ptr<const Function>& function) const noexcept {
     const std::lock_guard guard{mutex_};
     return function;
+  }
+
+  /// Runs `call`, which invokes a callback that bypasses the queue. On a callback thread, the
+  /// application cannot know when that callback ends, so close() must find the call in a list.
+  void call_directly(const FunctionRef<void()>& call) noexcept {
+    if (!this_thread_.is_in_callback()) return call();
+    std::unique_lock guard{mutex_};
+    DirectCall own{this_thread_.number(), direct_calls_};
+    direct_calls_ = &own;
+    guard.unlock();
+    call();
+    guard.lock();
+    auto** link = &direct_calls_;
+    while (*link != &own) link = &(*link)->next;
+    *link = own.next;
   }
 
   /// Stops the token of a lost lease, if it has one, without waiting for queued or running
