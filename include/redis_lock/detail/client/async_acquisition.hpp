@@ -84,7 +84,9 @@ class NonBlockingAcquisition<SingleServer> : Pinned {
         arguments_(acquire_arguments_from(by)),
         acquiring_(by.backend, *lease, arguments_),
         operation_(runner_, by.loop, by.job, acquiring_.make_driver(), acquiring_.limits, never,
-                   std::move(first_connection_)) {}
+                   std::move(first_connection_)) {
+    ClientState::of(by.backend).start_topology_watcher();
+  }
 
   /// Does what is possible without blocking. Returns true if the lock is granted, false if the
   /// deadline has passed, and nothing if the acquisition is still in progress. Throws Failure.
