@@ -21,7 +21,13 @@ std::atomic<bool> sends_closing_message{false};
 }  // namespace
 
 extern "C" void SSL_free(SSL* session) {
-  if (session && sends_closing_message) ::SSL_shutdown(session);
+  if (session && sends_closing_message) {
+    // Whether a write raises SIGPIPE depends on the state of the socket, so any write counts.
+    BIO* const sent = ::BIO_new(::BIO_s_mem());
+    ::SSL_set0_wbio(session, sent);
+    ::SSL_shutdown(session);
+    if (::BIO_ctrl_pending(sent) > 0) ::_exit(2);
+  }
   reinterpret_cast<void (*)(SSL*)>(::dlsym(RTLD_NEXT, "SSL_free"))(session);
 }
 
@@ -343,7 +349,8 @@ TEST_F(OverTls, AStoppedWaitRaisesNoSignalIfHiredisSendsTheClosingMessage) {
       (void)eventually([&] { return redis.info("blocked_clients") == 1; });
       source.request_stop();
     }};
-    return lock.lock(source.get_token()) ? 1 : 0;
+    const bool is_acquired = lock.lock(source.get_token());
+    return !is_acquired && lock.locked() ? 0 : 1;  // an open connection is then freed, too
   }};
   EXPECT_EQ(child.exit_code(), 0);
 }
