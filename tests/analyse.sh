@@ -14,13 +14,13 @@ install_missing clang-tidy libhiredis-dev
 # analyse <header>: analyses one header, in a copy of the library.
 #
 # The analyser follows only those paths that begin in the main file, so the header must be that
-# file. It skips templates that are not instantiated, so the copy of a header with the template
-# parameter Backend ends by including src.hpp.
+# file. It skips templates that are not instantiated, so the copy of a header with templates ends
+# by including src.hpp.
 analyse() {
   local copy options=() status=0
   copy=$(mktemp -d)
   cp -r include "$copy"
-  if grep -q '<class Backend' "$1"; then
+  if grep -q 'template <' "$1"; then
     echo '#include <redis_lock/src.hpp>' >>"$copy/$1"
     options=(-DREDIS_LOCK_SEPARATE_COMPILATION)
   fi
