@@ -47,7 +47,7 @@ project_files() {
   if [[ -e .git ]] && git rev-parse 2>/dev/null; then
     git -c core.quotePath=false ls-files --cached --others --exclude-standard
   else
-    find . -path ./build -prune -o -type f -printf '%P\n'
+    find . \( -path ./build -o -name .git \) -prune -o -type f -printf '%P\n'
   fi
 }
 
@@ -125,7 +125,8 @@ echo "clean"
 # overloads with std::stop_token. Two headers are left out: src.hpp needs
 # REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
 heading "clang-tidy: headers"
-(cd include && find . -name '*.hpp' ! -name src.hpp ! -name boost_asio.hpp | sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
+(cd include && find . -name '*.hpp' ! -path ./redis_lock/src.hpp ! -path ./redis_lock/boost_asio.hpp |
+  sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
 tidy --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
   -- -std=c++20 -Iinclude
 echo "clean"
