@@ -32,6 +32,7 @@ tool_packages=(
   clang-format clang-tidy mypy flake8 shellcheck  # tests/lint.sh
   bash-completion zsh fish mandoc  # the completions of redis-lock, and its manual page
   jq python3-yaml  # for the recipes of redis-lock
+  systemd   # checks the units of the pages and examples
   iproute2  # sets up the networks of the pairwise trials
   dpkg-dev file  # cpack uses them to find a package's dependencies
   lintian   # checks the Debian packages
