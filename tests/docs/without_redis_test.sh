@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the examples side by side, with the address of a Unix socket that does not exist. Each must
-# end with a message and a failing status, except for those in the last "case" below.
+# end with a message and status 1, except for those in the last "case" below.
 #   without_redis_test.sh <program>...
 set -euo pipefail
 
@@ -28,8 +28,8 @@ expect_failure() {
   (run "$1") </dev/null || status=$?
   if ((status == 0)); then
     fail "$1" "reports success"
-  elif ((status > 123)); then
-    fail "$1" "hangs or crashes (status $status)"
+  elif ((status != 1)); then
+    fail "$1" "hangs, crashes or exits with $status instead of 1"
   elif [[ ! -s $folder/${1##*/}.err ]]; then
     fail "$1" "gives no message on standard error"
   fi
