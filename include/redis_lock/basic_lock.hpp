@@ -133,7 +133,7 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// happens, this object no longer holds the lock afterwards. Options::min_hold, deferred_unlock
   /// and local_handoffs change when the lock is released in Redis.
   ///
-  /// If Redis is unreachable, the call blocks for Endpoint::retry_for, unless
+  /// If Redis is unreachable, the call blocks for up to Endpoint::retry_for, unless
   /// Options::deferred_unlock is set. The Client then keeps trying in the background, and the lock
   /// becomes free at the latest when its lease expires. Over a borrowed connection, nothing tries
   /// again, so the lock stays taken until then. A QuorumLock releases the key on an unreachable
