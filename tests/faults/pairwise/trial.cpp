@@ -113,7 +113,8 @@ class Trial {
     // lock. That lock rightly stays until its lease expires.
     const bool may_stay = (!place.is_harmless && (place.rival != "none" || place.ends_at_once())) ||
                           place.may_drop_releases();
-    if (const int held = world_.held(); held > board->excused && !may_stay)
+    const int excused = board->excused + (place.may_grant_again() ? 1 : 0);
+    if (const int held = world_.held(); held > excused && !may_stay)
       fault("key left", std::to_string(held) + " locks are held by nothing " +
                             std::to_string(since(free_since).count()) + " ms later");
     return true;

@@ -111,6 +111,11 @@ struct TrialConfig {
     const bool destroys_client_early = order == "clients" && end == "destroy";
     return is_async && ((may_queue && skips_destructors) || (destroys_client_early && is_down));
   }
+  /// Returns whether a second wait of a stopped event loop may get the lock, because the first
+  /// wait's lock object is destroyed when its grant expires: see "Rules" in docs/event-loops.md.
+  [[nodiscard]] bool may_grant_again() const {
+    return end == "stop" && names == "one" && hook == "event" && code == "destroys";
+  }
   /// Returns whether the trouble strikes the program instead of a server.
   [[nodiscard]] bool suffers_itself() const { return suffers({"stopped", "threads", "files"}); }
   /// Returns whether the waits of a long queue must get the lock in order of arrival. A distant
