@@ -15,14 +15,17 @@ install_missing clang-tidy libhiredis-dev
 #
 # The analyser follows only those paths that begin in the main file, so the header must be that
 # file. It skips templates that are not instantiated, so the copy of a header with templates ends
-# by including src.hpp.
+# by including src.hpp. By default, it also skips a function that it has entered from a caller, even
+# if that caller took only one of its branches. So each function is analysed alone too, with a
+# smaller budget of nodes.
 analyse() {
-  local copy options=() status=0
+  local copy status=0
+  local options=(-Xclang -analyzer-inlining-mode=all -Xclang -analyzer-config -Xclang max-nodes=50000)
   copy=$(mktemp -d)
   cp -r include "$copy"
   if grep -q 'template <' "$1"; then
     echo '#include <redis_lock/src.hpp>' >>"$copy/$1"
-    options=(-DREDIS_LOCK_SEPARATE_COMPILATION)
+    options+=(-DREDIS_LOCK_SEPARATE_COMPILATION)
   fi
   clang-tidy --quiet --config="{Checks: '-*,clang-analyzer-*', WarningsAsErrors: '*'}" "$copy/$1" \
     -- -std=c++20 -I"$copy/include" "${options[@]}" >"$copy/log" 2>&1 || status=1
