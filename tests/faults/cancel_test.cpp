@@ -2,6 +2,7 @@
 
 #include <pthread.h>
 
+#include <filesystem>
 #include <random>
 
 #include "role_fault.hpp"
@@ -74,6 +75,28 @@ TEST_F(CancelledThread, FinishesTheOverloadsThatDoNotThrow) {
                       EXPECT_TRUE(lock.try_lock(error));
                       lock.unlock(error);
                     });
+}
+
+TEST_F(CancelledThread, ClosesTheSocketThatItWasConnecting) {
+  const auto descriptors = [] {
+    const std::filesystem::directory_iterator all{"/proc/self/fd"};
+    return std::distance(begin(all), end(all));
+  };
+  const auto before = descriptors();
+  // If the connection is refused and not retried, connect() is the only cancellation point.
+  const std::string refusing = "unix:///nonexistent/socket?retry_for=0";
+  for (int i = 0; i < 20; ++i) {
+    Lock lock{i % 2 == 0 ? server.uri() : refusing, name};
+    CancellableThread thread{[&] {
+      ::pthread_cancel(::pthread_self());
+      try {
+        lock.lock();
+      } catch (const redis_lock::Error&) {  // join() shows that the thread was not cancelled
+      }
+    }};
+    EXPECT_TRUE(thread.join()) << i;
+  }
+  EXPECT_TRUE(eventually([&] { return descriptors() <= before; }, 5s)) << descriptors() - before;
 }
 
 TEST_F(CancelledThread, ReleasesALateGrant) {

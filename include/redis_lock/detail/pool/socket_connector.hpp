@@ -361,14 +361,16 @@ class SocketConnector : Pinned {
     int error = errno;
     if (socket != system::no_socket) {
       system::set_blocking(socket, false);
+      // Listed first, so that the destructor closes it if the thread is cancelled in connect().
+      connecting_sockets_.push_back({socket, POLLOUT, 0});
       error = system::connect(socket, *next_address_, port_);
+      if (error != EINPROGRESS) connecting_sockets_.pop_back();
     }
     // A non-blocking connect to a Unix socket fails with EAGAIN if the backlog is full.
     const bool is_full = error == EAGAIN && now < deadline_;
     if (!is_full) next_address_ = next_address_->ai_next;
     if (error == 0) return socket;
     if (error == EINPROGRESS) {
-      connecting_sockets_.push_back({socket, POLLOUT, 0});
       next_attempt_at_ = now + attempt_delay_;
       return system::no_socket;
     }
