@@ -94,13 +94,14 @@ inline thread_local const Object* destroyed_here = nullptr;
 /// object.
 class Call {
  public:
-  /// `what` names the callback. The callbacks of a wait may overlap with others. Completion
-  /// handlers and on_error may also run after the lock's destructor: see async.hpp. If a callback
-  /// destroys its lock, the pending events run inside that callback, which is not an overlap.
+  /// `what` names the callback. The callbacks of a wait and on_error may overlap with others: see
+  /// "Callback threads" in docs/process.md. Completion handlers and on_error may also run after the
+  /// lock's destructor: see async.hpp. If a callback destroys its lock, the pending events run
+  /// inside that callback, which is not an overlap.
   Call(Object& object, const char* what)
       : object_(object),
         is_counted_(!is_ours && &object != destroyed_here && what != "done"s &&
-                    what != "on_wait_ended"s) {
+                    what != "on_wait_ended"s && what != "on_error"s) {
     if (::getpid() != own_process) fault("call in child", what);
     if (client_is_gone) {
       fault("call without client", what);
