@@ -31,11 +31,15 @@ class QuorumFault : public ::testing::Test {
 TEST_F(QuorumFault, IdleConnectionsThatTheNodesHaveClosedLimitNoExtension) {
   QuorumLock lock{nodes.clients(), name, leased_for(20s)};
   ASSERT_TRUE(nodes.hold_on_all(lock));
-  ASSERT_TRUE(eventually(all_others_sleep));  // the slowest node has replied, too
+  ASSERT_TRUE(eventually(all_others_sleep));
   nodes.command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
   lock.extend();
-  lock.extend(1h);
-  EXPECT_GT(lock.expires_at(), steady_clock::now() + 30min);
+  // The slowest node may have lost a reply with its connection. Its key is then rightly limited,
+  // so extend until the other two nodes form the majority. A limit lasts until unlock().
+  EXPECT_TRUE(eventually([&] {
+    lock.extend(1h);
+    return lock.expires_at() > steady_clock::now() + 30min;
+  }));
 }
 
 /// Two nodes of five that are killed, or frozen.
