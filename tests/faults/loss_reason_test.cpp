@@ -119,10 +119,9 @@ TEST_P(LossReasons, IsUnreachableIfServersAreKilled) {
   user.acquire();
   const auto from = steady_clock::now();
   servers.kill();
-  // The nodes are killed one by one, so the last node may still answer the first failed renewal.
+  // A renewal fails as soon as any two nodes have failed, so its message need not blame the third.
   expect_unreachable(user, errc::connection_failed,
-                     role == Role::quorum ? " of 3 nodes did not answer: node 1 (" : "onnect",
-                     from);
+                     role == Role::quorum ? " of 3 nodes did not answer: node " : "onnect", from);
   if (role == Role::quorum) {
     EXPECT_THAT(troubles.loss().message, HasSubstr("3 of 3 nodes"));
   }
