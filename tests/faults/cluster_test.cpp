@@ -503,12 +503,20 @@ TEST_F(MovingSlot, HalfMovedIsListedAndReset) {
   begin();
   at_the_target.lock();
   EXPECT_THAT(listed(client, options.key_prefix), ::testing::UnorderedElementsAre(name, second));
+  // The signal of reset_all() always expires after a second, so wait for it in advance.
+  auto waiter = fleet().member(target).client();
+  const auto id = std::to_string(waiter.integer("CLIENT", "ID"));
+  waiter.command("ASKING");
+  auto signal = in_background(
+      [&] { return waiter.command("BLPOP", options.signal_prefix + "{" + name + "}", 15); });
+  ASSERT_TRUE(eventually([&] {
+    const auto waiting = fleet().member(target).redis().clients_with(" cmd=blpop ");
+    return std::count(waiting.begin(), waiting.end(), id) == 1;
+  }));
   EXPECT_EQ(reset_all(client, options.key_prefix, options.signal_prefix), 2U);
   EXPECT_FALSE(at_the_source.locked());
   EXPECT_FALSE(at_the_target.locked());
-  finish();
-  EXPECT_EQ(fleet().redis(key).integer("LLEN", options.signal_prefix + "{" + name + "}"), 1)
-      << "for a waiter";
+  EXPECT_FALSE(signal.get().is_nil());
 }
 
 TEST_F(MovingSlot, ListsAKeyThatMovesToAServerAlreadyScanned) {
