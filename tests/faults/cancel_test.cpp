@@ -2,10 +2,10 @@
 
 #include <pthread.h>
 
-#include <filesystem>
 #include <random>
 
 #include "role_fault.hpp"
+#include "support/descriptors.hpp"
 
 namespace redis_lock_test {
 namespace {
@@ -78,11 +78,7 @@ TEST_F(CancelledThread, FinishesTheOverloadsThatDoNotThrow) {
 }
 
 TEST_F(CancelledThread, ClosesTheSocketThatItWasConnecting) {
-  const auto descriptors = [] {
-    const std::filesystem::directory_iterator all{"/proc/self/fd"};
-    return std::distance(begin(all), end(all));
-  };
-  const auto before = descriptors();
+  const auto before = open_descriptors();
   // If the connection is refused and not retried, connect() is the only cancellation point.
   const std::string refusing = "unix:///nonexistent/socket?retry_for=0";
   for (int i = 0; i < 20; ++i) {
@@ -96,7 +92,8 @@ TEST_F(CancelledThread, ClosesTheSocketThatItWasConnecting) {
     }};
     EXPECT_TRUE(thread.join()) << i;
   }
-  EXPECT_TRUE(eventually([&] { return descriptors() <= before; }, 5s)) << descriptors() - before;
+  EXPECT_TRUE(eventually([&] { return open_descriptors() <= before; }, 5s))
+      << open_descriptors() - before;
 }
 
 TEST_F(CancelledThread, ReleasesALateGrant) {

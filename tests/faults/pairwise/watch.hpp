@@ -2,11 +2,11 @@
 
 #include <fcntl.h>
 #include <unistd.h>
-#include <filesystem>
 #include <sstream>
 #include <thread>
 
 #include "any_lock.hpp"
+#include "support/descriptors.hpp"
 #include "support/eventually.hpp"
 
 /// Checks of the resources that the library uses, and of the callbacks that it makes.
@@ -50,11 +50,12 @@ class Usage {
   /// may have used two descriptors for each server, one for its stop token, and two threads. The
   /// library may have used a fixed number more.
   void check() const {
-    static_cast<void>(eventually(
-        [this] { return threads() <= threads_ + 1 && files() <= files_ + 1; }, board->slack()));
+    static_cast<void>(
+        eventually([this] { return threads() <= threads_ + 1 && open_descriptors() <= files_ + 1; },
+                   board->slack()));
     if (const int left = threads() - threads_ - 1; left > 0)
       fault("threads", std::to_string(left) + " left");
-    if (const int left = files() - files_ - 1; left > 0)
+    if (const int left = open_descriptors() - files_ - 1; left > 0)
       fault("descriptors", std::to_string(left) + " left");
     const int per_wait = 2 * place.nodes + (place.wait == "stop" ? 1 : 0);
     if (most_files_ > files_ + 40 + per_wait * place.many)
@@ -65,12 +66,8 @@ class Usage {
 
  private:
   [[nodiscard]] static int threads() { return static_cast<int>(process_field("self", 17)); }
-  [[nodiscard]] static int files() {
-    const std::filesystem::directory_iterator all{"/proc/self/fd"};
-    return static_cast<int>(std::distance(begin(all), end(all)));
-  }
 
-  const int files_ = files(), threads_ = threads();
+  const int files_ = open_descriptors(), threads_ = threads();
   std::atomic<int> most_files_{0}, most_threads_{0};
 };
 
