@@ -34,8 +34,9 @@ TEST_F(QuorumFault, IdleConnectionsThatTheNodesHaveClosedLimitNoExtension) {
   ASSERT_TRUE(eventually(all_others_sleep));
   nodes.command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
   lock.extend();
-  // The slowest node may have lost a reply with its connection. Its key is then rightly limited,
-  // so extend until the other two nodes form the majority. A limit lasts until unlock().
+  // CLIENT KILL may discard a reply of the slowest node, whose lease then rightly stays short. So
+  // extend until the other two nodes form the majority. Repeating hides no fault, because an
+  // extension without a reply limits that node's lease until unlock().
   EXPECT_TRUE(eventually([&] {
     lock.extend(1h);
     return lock.expires_at() > steady_clock::now() + 30min;

@@ -361,7 +361,7 @@ class SocketConnector : Pinned {
     int error = errno;
     if (socket != system::no_socket) {
       system::set_blocking(socket, false);
-      // Listed first, so that the destructor closes it if the thread is cancelled in connect().
+      // The thread can be cancelled in connect(). List the socket now, so the destructor closes it.
       connecting_sockets_.push_back({socket, POLLOUT, 0});
       error = system::connect(socket, *next_address_, port_);
       if (error != EINPROGRESS) connecting_sockets_.pop_back();
