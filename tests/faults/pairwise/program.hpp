@@ -226,9 +226,10 @@ class UserProgram {
     });
   }
   void begin(Wait& wait) {
-    ++wait.times;
+    // With code=again, an event of a shared lock object can begin a wait while run() does so, too.
+    const bool is_first = ++wait.times == 1;
     wait.begun = steady_clock::now();
-    start(wait, std::move(wait.owned));
+    start(wait, is_first ? std::move(wait.owned) : nullptr);
     fork_at("the beginning of a wait");
   }
   /// Starts the wait in the way that the factor "wait" selects. `owned` is the lock if the wait

@@ -53,6 +53,8 @@ class Search:
         for kind in set(found) & set(CERTAIN):
             self.has_certain_fault = True
             print(f'  certain:  {found[kind][:200]}\n      {" ".join(command(trial, seed, build))}', flush=True)
+        if 'sanitizer' in found:  # a race may not recur, so keep the whole report
+            print(done.stderr, flush=True)
         return found
 
     def failures_of(self, job):
