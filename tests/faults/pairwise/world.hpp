@@ -26,6 +26,17 @@ inline void allow_files(pid_t process, rlim_t files) {
   ::prlimit(process, RLIMIT_NOFILE, &limit, nullptr);
 }
 
+/// Returns the result of `query`, and repeats it once if it fails. When a sentinel changes the role
+/// of a server, it closes that server's connections, including those of the supervisor.
+template <class Query>
+[[nodiscard]] auto with_one_retry(const Query& query) {
+  try {
+    return query();
+  } catch (const std::runtime_error&) {
+    return query();
+  }
+}
+
 /// The arguments with which a server keeps its data across a restart.
 inline const std::string durable = " --appendonly yes --appendfsync no";
 
