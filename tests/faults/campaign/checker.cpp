@@ -52,10 +52,9 @@ bool is_explained(const Operation& operation, const OneLock& one, const Spans& f
     return times.disturbances.meets(operation.span) || failovers.meets(operation.span);
   if (error == "refused" || error == "maxclients") {
     auto span = operation.span;
-    // An unlock() repeats the error of an earlier unlock() that could not reach the server, until
-    // the Client has reconnected: see "Time limits" in docs/errors.md.
-    if (error == "maxclients" && operation.unlocks() && !one.bounds.is_quorum)
-      span.begin -= one.bounds.settle();
+    // An unlock() repeats the error of an earlier unlock() that gave up retrying, until another
+    // operation succeeds: see "Time limits" in docs/errors.md.
+    if (operation.unlocks() && !one.bounds.is_quorum) span.begin -= one.bounds.settle();
     // If the lease expires during the extend() of a QuorumLock, the error can repeat an earlier
     // refusal of a node: see the comment on QuorumLock.
     if (one.bounds.is_quorum && operation.what == "extend" &&
