@@ -132,10 +132,10 @@ struct TrialConfig {
            (is_quorum && suffers({"frozen", "pause"}) ? 4000ms : 0ms);
   }
   /// Returns how much longer than soon() a waiter in another process may need. If the program ends
-  /// without destroying its Client, that waiter notices the end of a min_hold only at its next
-  /// probe.
+  /// before a min_hold does, that waiter is woken only by its next probe: see "Late wake-ups" in
+  /// docs/delays.md.
   [[nodiscard]] milliseconds later() const {
-    return option == "min_hold" && leaves_client() ? 3s : 0s;
+    return option == "min_hold" && ends_at_once() ? 3s : 0s;
   }
 
   /// Returns the IP address of a server. Its third byte is the one-way delay in ms, which the
