@@ -54,7 +54,10 @@ bool is_explained(const Operation& operation, const OneLock& one, const Spans& f
     auto span = operation.span;
     // An unlock() repeats the error of an earlier unlock() that gave up retrying, until another
     // operation succeeds: see "Time limits" in docs/errors.md.
-    if (operation.unlocks() && !one.bounds.is_quorum) span.begin -= one.bounds.settle();
+    const auto& retried = error == "refused" ? times.retried_refusals : times.connection_limits;
+    if (operation.unlocks() && !one.bounds.is_quorum &&
+        retried.meets({span.begin - one.bounds.settle(), span.end}))
+      return true;
     // If the lease expires during the extend() of a QuorumLock, the error can repeat an earlier
     // refusal of a node: see the comment on QuorumLock.
     if (one.bounds.is_quorum && operation.what == "extend" &&
@@ -141,6 +144,7 @@ FaultTimes::FaultTimes(const Timeline& timeline, const std::string& family, cons
     : forgets(timeline.spans_with(FaultKind::forgets, family)),
       frees(timeline.spans_with(FaultKind::frees, family)),
       refusals(timeline.spans_with(FaultKind::refuses, family)),
+      retried_refusals(timeline.spans_with(FaultKind::retried, family)),
       connection_limits(timeline.spans_with(FaultKind::limits_connections, family)),
       expiry_delays(timeline.spans_with(FaultKind::delays_expiry, family)),
       timeline_(timeline),

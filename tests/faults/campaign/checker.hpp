@@ -144,6 +144,7 @@ class FaultTimes {
   Spans forgets;            ///< The faults during which writes may be lost.
   Spans frees;              ///< The faults that may free a lock early.
   Spans refusals;           ///< The faults in which a server rejects writes.
+  Spans retried_refusals;   ///< Those refusals whose error the library retries.
   Spans connection_limits;  ///< The faults in which new connections fail at a limit.
   Spans expiry_delays;      ///< The faults that make keys expire late.
 

@@ -220,6 +220,8 @@ INSTANTIATE_TEST_SUITE_P(
          "replicas-missing 0-10; 1 unlocks 100-110 outcome=refused => nothing; "
          "2 calls 100-110 what=try_lock outcome=refused => unexpected error; "
          "quorum => unexpected error, unexpected error"},
+        {"ErrorThatIsNotRetriedIsNotRepeated",
+         "disk-full|memory-full 0-10; 1 unlocks 100-110 outcome=refused => unexpected error"},
         {"ErrorAboutMaxclientsNeedsSuchAFault",
          "1 unlocks 0-10 outcome=maxclients; server-stop 5-20 => unexpected error; "
          "maxclients 5-20 => nothing"},

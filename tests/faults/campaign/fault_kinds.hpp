@@ -32,7 +32,9 @@ struct FaultKind {
     /// Keys expire late, by at most the duration of the fault.
     delays_expiry = 1U << 9,
     /// The library must work as if nothing had happened, so the fault is no excuse in any rule.
-    harmless = 1U << 10
+    harmless = 1U << 10,
+    /// The library retries the error, so a later unlock() can repeat it.
+    retried = 1U << 11
   };
 
   std::string_view name;
@@ -55,7 +57,7 @@ inline constexpr std::array fault_kinds{
     FaultKind{"script-flush", FaultKind::harmless},  // SCRIPT FLUSH
     FaultKind{"disk-full", FaultKind::refuses},      // MISCONF
     FaultKind{"memory-full", FaultKind::refuses | FaultKind::spares_renewals},  // OOM
-    FaultKind{"replicas-missing", FaultKind::refuses},                          // NOREPLICAS
+    FaultKind{"replicas-missing", FaultKind::refuses | FaultKind::retried},     // NOREPLICAS
 
     // A fault of a single server, or of a node of a quorum.
     FaultKind{"maxclients", FaultKind::limits_connections},
