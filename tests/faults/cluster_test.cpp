@@ -503,7 +503,7 @@ TEST_F(MovingSlot, HalfMovedIsListedAndReset) {
   begin();
   at_the_target.lock();
   EXPECT_THAT(listed(client, options.key_prefix), ::testing::UnorderedElementsAre(name, second));
-  // The signal of reset_all() always expires after a second, so wait for it in advance.
+  // The signal of reset_all() always expires after a second, so block in BLPOP before the call.
   auto waiter = fleet().member(target).client();
   const auto id = std::to_string(waiter.integer("CLIENT", "ID"));
   waiter.command("ASKING");

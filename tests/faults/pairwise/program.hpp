@@ -226,7 +226,8 @@ class UserProgram {
     });
   }
   void begin(Wait& wait) {
-    // With code=again, an event of a shared lock object can begin a wait while run() does so, too.
+    // If several waits use one lock object, on_event and run() can begin the same wait at once. So
+    // only the first call may move `owned`.
     const bool is_first = ++wait.times == 1;
     wait.begun = steady_clock::now();
     start(wait, is_first ? std::move(wait.owned) : nullptr);

@@ -26,8 +26,8 @@ inline void allow_files(pid_t process, rlim_t files) {
   ::prlimit(process, RLIMIT_NOFILE, &limit, nullptr);
 }
 
-/// Returns the result of `query`, and repeats it once if it fails. When a sentinel changes the role
-/// of a server, it closes that server's connections, including those of the supervisor.
+/// Calls `query`, and calls it once more if it throws. When a sentinel changes the role of a
+/// server, it closes that server's connections, including those of the supervisor.
 template <class Query>
 [[nodiscard]] auto with_one_retry(const Query& query) {
   try {
