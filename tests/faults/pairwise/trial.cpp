@@ -62,7 +62,7 @@ class Trial {
     if (exit.signal != 0 && exit.signal != SIGKILL)
       fault("crash", "signal " + std::to_string(exit.signal));
     if (exit.code > 0) fault("status", std::to_string(exit.code));
-    if (with_one_retry([this] { return world_.has_strange_lock(); }))
+    if (world_.has_strange_lock())
       fault("strange lock", "on a server that does not belong to the others");
     if (place.rival == "behind" && place.names == "own" && place.is_harmless) check_rival();
     return true;
@@ -114,7 +114,7 @@ class Trial {
     const bool may_stay = (!place.is_harmless && (place.rival != "none" || place.ends_at_once())) ||
                           place.may_drop_releases();
     const int excused = board->excused + (place.may_grant_again() ? 1 : 0);
-    const int held = with_one_retry([this] { return world_.held(); });
+    const int held = world_.held();
     if (held > excused && !may_stay)
       fault("key left", std::to_string(held) + " locks are held by nothing " +
                             std::to_string(since(free_since).count()) + " ms later");

@@ -54,12 +54,13 @@ struct Node {
     return {std::istream_iterator<std::string>{words}, {}};
   }
   [[nodiscard]] bool is_master() {
-    return runs && redis.command("ROLE").elements.at(0).text == "master";
+    return runs &&
+           with_one_retry([this] { return redis.command("ROLE"); }).elements.at(0).text == "master";
   }
   /// Returns the number of locks that are held on this server.
   [[nodiscard]] int held() {
     int held = 0;
-    for (const auto& key : redis.command("KEYS", "*").elements) {
+    for (const auto& key : with_one_retry([this] { return redis.command("KEYS", "*"); }).elements) {
       for (const auto* const prefix :
            {"lock:", "shared-lock:", "shared-lock-readers:", "semaphore:"})
         held += key.text.rfind(prefix, 0) == 0;
@@ -117,14 +118,17 @@ class World {
   /// Returns the number of blocked clients on all servers.
   [[nodiscard]] int waiting() {
     long long waiting = 0;
-    for (auto& node : nodes_) waiting += node.redis.info("blocked_clients");
+    for (auto& node : nodes_)
+      waiting += with_one_retry([&] { return node.redis.info("blocked_clients"); });
     return static_cast<int>(waiting);
   }
   /// Returns whether a client has tried to take a lock on a server outside the deployment, which
   /// would grant the lock regardless of the real holder.
   [[nodiscard]] bool has_strange_lock() {
-    return stranger_ && stranger_->is_master() &&
-           stranger_->redis.calls_of("set") + stranger_->redis.calls_of("zadd") > 0;
+    const auto attempts = [this] {
+      return stranger_->redis.calls_of("set") + stranger_->redis.calls_of("zadd");
+    };
+    return stranger_ && stranger_->is_master() && with_one_retry(attempts) > 0;
   }
 
   /// Injects the trouble that is due at `time` after the program's waits began. Returns whether all
