@@ -88,13 +88,12 @@ struct TrialConfig {
   [[nodiscard]] bool on_loop() const { return on_asio() || wait == "coroutine"; }
   [[nodiscard]] bool on_asio() const { return wait == "asio" || wait == "awaitable"; }
   [[nodiscard]] bool ends_at_once() const { return end == "exit" || end == "return"; }
-  /// Returns whether the program ends without destroying its Client.
-  [[nodiscard]] bool leaves_client() const {
-    return ends_at_once() && ((end == "exit" && home != "global") || home == "heap" ||
-                              holds_another || code == "nested");
+  /// Returns whether the program ends without joining its own threads, or without destroying its
+  /// Client, which would join the Client's threads.
+  [[nodiscard]] bool skips_joins() const {
+    const bool leaves_client = home == "heap" || holds_another || code == "nested";
+    return end == "exit" || (end == "return" && leaves_client);
   }
-  /// Returns whether the program ends without joining its own threads, or those of its Client.
-  [[nodiscard]] bool skips_joins() const { return end == "exit" || leaves_client(); }
   /// Returns whether the factor "trouble" has one of these values.
   [[nodiscard]] bool suffers(std::initializer_list<std::string> troubles) const {
     return std::count(troubles.begin(), troubles.end(), trouble) > 0;
