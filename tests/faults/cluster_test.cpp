@@ -507,8 +507,8 @@ TEST_F(MovingSlot, HalfMovedIsListedAndReset) {
   auto waiter = fleet().member(target).client();
   const auto id = std::to_string(waiter.integer("CLIENT", "ID"));
   waiter.command("ASKING");
-  auto signal = in_background(
-      [&] { return waiter.command("BLPOP", options.signal_prefix + "{" + name + "}", 15); });
+  const auto signal_key = options.signal_prefix + "{" + name + "}";
+  auto signal = in_background([&] { return waiter.command("BLPOP", signal_key, 15); });
   ASSERT_TRUE(eventually([&] {
     const auto waiting = fleet().member(target).redis().clients_with(" cmd=blpop ");
     return std::count(waiting.begin(), waiting.end(), id) == 1;
@@ -517,6 +517,8 @@ TEST_F(MovingSlot, HalfMovedIsListedAndReset) {
   EXPECT_FALSE(at_the_source.locked());
   EXPECT_FALSE(at_the_target.locked());
   EXPECT_FALSE(signal.get().is_nil());
+  waiter.command("ASKING");
+  EXPECT_EQ(waiter.integer("LLEN", signal_key), 0) << "a second signal was left";
 }
 
 TEST_F(MovingSlot, ListsAKeyThatMovesToAServerAlreadyScanned) {
