@@ -119,7 +119,7 @@ TEST_P(LossReasons, IsUnreachableIfServersAreKilled) {
   user.acquire();
   const auto from = steady_clock::now();
   servers.kill();
-  // A renewal fails as soon as any two nodes have failed, so its message may omit any one node.
+  // A renewal fails as soon as any two nodes have failed, and node 1 need not be one of them.
   expect_unreachable(user, errc::connection_failed,
                      role == Role::quorum ? " of 3 nodes did not answer: node " : "onnect", from);
   if (role == Role::quorum) {
