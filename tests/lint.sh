@@ -101,15 +101,17 @@ trap 'rm -r "$folder"' EXIT
 # tidy <argument>...: runs clang-tidy. Its error output is shown only after a failure, because it
 # otherwise only counts the warnings in third-party headers.
 tidy() {
-  "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' "$@" 2>"$folder/counts" || {
-    cat "$folder/counts" >&2
+  local counts=$folder/counts.$BASHPID
+  "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' "$@" 2>"$counts" || {
+    cat "$counts" >&2
     return 1
   }
 }
 
-# Each file is checked alone, without the headers that it includes. The macros through which CMake
-# passes paths to the tests get empty values.
-heading "clang-tidy: programs and tests"
+# Each program and test is checked alone, without the headers that it includes. The macros through
+# which CMake passes paths to the tests get empty values. The loop runs in the background, while the
+# headers are checked.
+heading "clang-tidy"
 mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' tests | sed 's/\(.*\)=.*/-D\1=""/' | sort -u)
 for file in "${sources[@]}"; do
   checks='-clang-analyzer-*'
@@ -118,15 +120,17 @@ for file in "${sources[@]}"; do
   fi
   tidy --checks="$checks" --header-filter='^$' "$file" \
     -- -xc++ -std=c++20 -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
-done
-echo "clean"
+done &
+loop=$!
 
 # One file includes every header, so that shared includes are parsed only once. C++20 enables the
 # overloads with std::stop_token. Two headers are left out: src.hpp needs
 # REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
-heading "clang-tidy: headers"
 (cd include && find . -name '*.hpp' ! -path ./redis_lock/src.hpp ! -path ./redis_lock/boost_asio.hpp |
   sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
+status=0
 tidy --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
-  -- -std=c++20 -Iinclude
+  -- -std=c++20 -Iinclude || status=$?
+wait "$loop"
+((status == 0))
 echo "clean"
