@@ -141,6 +141,8 @@ class Trial {
     for (int i = 0; i < place.many; ++i) {
       const auto unlocked = board->unlocked[i].load(), next = board->next[i].load();
       if (unlocked == Time{} || !board->held[i]) continue;
+      // After a lost release, the rival gets the lock only when the lease has expired.
+      if (place.may_drop_releases() && (next == Time{} || place.option == "short_lease")) continue;
       const auto wait = (next == Time{} ? steady_clock::now() : next) - unlocked;
       if (wait < place.soon() + place.later() + board->slack()) continue;
       return fault("next waiter", (next == Time{} ? "none for " : "after ") +

@@ -100,8 +100,9 @@ struct TrialConfig {
   }
   /// Whether the program may end with releases that Redis never gets. The guard of an asynchronous
   /// wait does not wait for its release. After a dropped connection or in a burst, the release is
-  /// queued, and is lost if the program ends without running the destructors. A release is also
-  /// lost if the Client is destroyed with its last lock while the server is down.
+  /// queued, and is lost if the program ends without running the destructors: see "A release can
+  /// still be pending" in docs/process.md. A release is also lost if the Client is destroyed with
+  /// its last lock while the server is down.
   [[nodiscard]] bool may_drop_releases() const {
     const bool skips_destructors =
         (end == "exit" && home != "global") || (end == "return" && home == "heap");
