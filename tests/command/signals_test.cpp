@@ -177,6 +177,98 @@ TEST_F(SignalledRun, HasEndedTheCommandWhenTheLeaseEnds) {
   EXPECT_TRUE(in_time);
 }
 
+/// A host on which a search of /proc lasts for as long as the test wants: see full_host.cpp.
+class FullHost : public SignalledRun {
+ protected:
+  /// Starts a command that survives TERM, with a worker that has its own session.
+  [[nodiscard]] Child start_job(const std::string& grace) {
+    const std::string script =
+        "setsid sh -c 'trap \"\" TERM; echo $$ > child; exec sleep 60' & "
+        "trap 'touch heard' TERM; echo $$ > pid; until wait; do :; done";
+    ::setenv("LD_PRELOAD", REDIS_LOCK_FULL_HOST, 1);
+    auto job = start(run({"--expire", "3s", "--grace", grace}, script));
+    ::unsetenv("LD_PRELOAD");
+    command = pid_in("pid");
+    worker = pid_in("child");
+    return job;
+  }
+  void slow_down(const std::string& step) { std::ofstream{marker = file("slow-" + step)}; }
+  void refuse_renewals() { redis.command("ACL", "SETUSER", "default", "-@scripting"); }
+  /// Waits until the process has ended or is paused.
+  [[nodiscard]] static bool stops_working(int pid) {
+    return eventually([pid] {
+      return !is_alive(pid) ||
+             content_of("/proc/" + std::to_string(pid) + "/stat").find(") T ") != std::string::npos;
+    });
+  }
+  void expect_all_to_end_after_the_search(Child& job, int status = 75) {
+    std::filesystem::remove(marker);
+    EXPECT_EQ(status_of(job), status) << err();
+    EXPECT_TRUE(ends(command));
+    EXPECT_TRUE(ends(worker)) << "it must not be taken for a daemon";
+  }
+
+  int command = 0, worker = 0;
+  std::string marker;
+};
+
+TEST_F(FullHost, StopsTheCommandAlthoughNoSearchHasFoundIt) {
+  auto job = start_job("1s");
+  slow_down("listing");
+  refuse_renewals();
+  EXPECT_TRUE(stops_working(command));
+  expect_all_to_end_after_the_search(job);
+}
+
+TEST_F(FullHost, SearchesForTheJobBeforeOlderProcesses) {
+  auto job = start_job("3s");
+  slow_down("stat");
+  redis.command("DEL", key);
+  EXPECT_TRUE(stops_working(worker > command ? worker : command));  // pids can wrap around
+  expect_all_to_end_after_the_search(job);
+}
+
+TEST_F(FullHost, StopsWhatAnEarlierSearchHasFound) {
+  auto job = start_job("3s");
+  redis.command("DEL", key);
+  EXPECT_TRUE(exists("heard"));
+  slow_down("listing");
+  EXPECT_TRUE(stops_working(worker));
+  expect_all_to_end_after_the_search(job);
+}
+
+TEST_F(FullHost, StopsTheCommandDuringTheSearchForAForwardedSignal) {
+  auto job = start_job("1s");
+  slow_down("stat");
+  job.kill(SIGWINCH);
+  EXPECT_TRUE(exists("searching"));
+  job.kill(SIGCONT);
+  refuse_renewals();
+  EXPECT_TRUE(stops_working(command));
+  expect_all_to_end_after_the_search(job);
+}
+
+TEST_F(FullHost, StopsTheCommandIfRedisLockIsKilledDuringASearch) {
+  auto job = start_job("100ms");
+  slow_down("stat");
+  job.kill(SIGWINCH);
+  EXPECT_TRUE(exists("searching"));
+  job.kill(SIGKILL);
+  EXPECT_TRUE(stops_working(command));
+  expect_all_to_end_after_the_search(job, 128 + SIGKILL);
+}
+
+TEST_F(FullHost, ReadsAFileForEachThreadOnlyUnderHidepid) {
+  auto job = start_job("0");
+  slow_down("children");
+  refuse_renewals();
+  EXPECT_TRUE(eventually(
+      [this] { return !is_alive(worker) || std::filesystem::exists(file("searching")); }));
+  EXPECT_EQ(is_alive(worker),
+            content_of("/proc/self/mounts").find("hidepid=") != std::string::npos);
+  expect_all_to_end_after_the_search(job);
+}
+
 /// As if the command ran as another user, by sudo or a set-user-ID bit.
 class CommandOfAnotherUser : public SignalledRun {
  protected:
@@ -544,6 +636,18 @@ TEST_F(HiddenProcesses, AreEndedIfTheLockIsLost) {
     redis.command("DEL", key);
     EXPECT_EQ(child.exit_code(), 75) << command << '\n' << err();
   }
+}
+
+TEST_F(HiddenProcesses, AreNotSearchedForBeyondTheGrace) {
+  std::ofstream{file("slow-children")};
+  ::setenv("LD_PRELOAD", REDIS_LOCK_FULL_HOST, 1);
+  auto child = run_job("sh -c 'echo $$ > pid; touch ready; exec sleep 60'",
+                       "until grep -qs ') T ' /proc/$(cat pid)/stat; do sleep 0.1; done; rm "
+                       "slow-children; wait $job");
+  ::unsetenv("LD_PRELOAD");
+  ASSERT_TRUE(exists("ready")) << err();
+  redis.command("DEL", key);
+  EXPECT_EQ(child.exit_code(), 75) << err();
 }
 
 TEST_F(HiddenProcesses, MayEndTheirOwnChildrenAfterASignal) {
