@@ -21,11 +21,13 @@ namespace {
 /// What the resolver of this process says of the names of the tests.
 class Names {
  public:
-  /// The name has these addresses, in this order; with none, it is unknown.
-  void set(const std::string& name, std::vector<std::string> addresses) {
+  /// The name has these addresses, in this order; with none, its look-up fails with `error`.
+  void set(const std::string& name, std::vector<std::string> addresses, int error = EAI_NONAME) {
     const std::lock_guard guard{mutex_};
     names_[name] = std::move(addresses);
+    error_ = error;
   }
+  [[nodiscard]] int error() const { return error_; }
   /// From now on, nothing is answered about any name, until answer_again().
   void hang() { hangs_ = true; }
   void answer_again() { hangs_ = false; }
@@ -57,7 +59,7 @@ class Names {
   std::mutex mutex_;
   std::map<std::string, std::vector<std::string>> names_;
   std::atomic<bool> hangs_{false};
-  std::atomic<int> under_way_{0};
+  std::atomic<int> under_way_{0}, error_{EAI_NONAME};
 };
 
 Names& names() {
@@ -105,7 +107,7 @@ extern "C" int getaddrinfo(const char* node, const char* service, const addrinfo
     if (const int error = real(address.c_str(), service, hints, next); error != 0) return error;
     next = &(*next)->ai_next;
   }
-  return *result ? 0 : EAI_NONAME;
+  return *result ? 0 : redis_lock_test::names().error();
 }
 
 extern "C" int socket(int family, int type, int protocol) noexcept {
@@ -353,14 +355,42 @@ TEST_F(HangingResolver, ThatAnsweredTooLateIsAskedAgain) {
 }
 
 TEST_F(HangingResolver, LetsUnlockUseTheLastGoodAddress) {
-  for (const bool is_unknown : {false, true}) {
+  for (const bool fails : {false, true}) {
     Lock lock{uri("retry_for=100&connect_timeout=2s"), name, leased_for(60s)};
     lock.lock();
-    is_unknown ? names().set(host, {}) : names().hang();
+    fails ? names().set(host, {}, EAI_AGAIN) : names().hang();
     kill_connections();
     lock.unlock();
     EXPECT_FALSE(redis.exists(key));
     names().answer_again();
+  }
+}
+
+TEST_F(HangingResolver, ThatDeniesTheNameTooLateLeavesTheLastGoodAddress) {
+  Lock lock{uri("retry_for=100&connect_timeout=2s"), name, leased_for(60s)};
+  lock.lock();
+  names().set(host, {});
+  for (int denial = 0; denial < 2; ++denial) {
+    names().hang();
+    kill_connections();
+    EXPECT_NO_THROW(lock.extend());
+    names().answer_again();
+    ASSERT_TRUE(eventually([] { return names().under_way() == 0; }));
+  }
+}
+
+TEST_F(AddressesOfAName, AreNotUsedWhileTheResolverDeniesTheName) {
+  for (const int denial : {EAI_NONAME, EAI_NODATA}) {
+    Lock lock{uri("retry_for=100&connect_timeout=20s"), name};
+    EXPECT_FALSE(lock.locked());
+    names().set(host, {}, denial);
+    kill_connections();
+    redis.reset_stats();
+    EXPECT_THAT(message_of<Error>([&] { return lock.try_lock(); }),
+                HasSubstr(::gai_strerror(denial)));
+    EXPECT_EQ(redis.info("total_connections_received"), 0);
+    names().set(host, {"127.0.0.1"});
+    EXPECT_TRUE(lock.try_lock_for(soon));
   }
 }
 
