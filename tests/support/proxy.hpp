@@ -138,6 +138,13 @@ class Proxy : public Service {
     return found == seen_.end() ? 0 : found->second;
   }
 
+  /// Returns how many commands have arrived on a connection that was awaiting no reply. With
+  /// delay_replies(), that is the number of round trips.
+  [[nodiscard]] int round_trips() const {
+    const std::lock_guard lock{mutex_};
+    return round_trips_;
+  }
+
   /// All commands that clients have sent so far, in order.
   [[nodiscard]] std::vector<Command> commands() const {
     const std::lock_guard lock{mutex_};
@@ -285,6 +292,7 @@ class Proxy : public Service {
                      [](unsigned char letter) { return static_cast<char>(std::toupper(letter)); });
       ++seen_[name];
       ++seen_[""];
+      if (link.pending.empty() && link.to_client.empty()) ++round_trips_;
       commands_.push_back(*command);
       // What came before it in the same write waits with it, and makes no difference.
       if (name == hold_) link.held = !std::exchange(hold_, {}).empty();
@@ -372,6 +380,7 @@ class Proxy : public Service {
   std::list<Link> links_;
   std::deque<PlannedFault> faults_;
   std::map<std::string, int> seen_;
+  int round_trips_ = 0;
   std::vector<Command> commands_;
   std::string hold_;  // the name of a command to come
   int hold_in_ = 0;   // how many commands to come until one is held
