@@ -319,5 +319,20 @@ TEST_F(ServerOfCommand, IsQuotedIfItRefusesARenewalOrARelease) {
   }
 }
 
+TEST_F(ServerOfCommand, IsNotBlamedForAnOldRefusalOnceItHasReportedTheLoss) {
+  for (const std::string& loss : {"DEL " + key, "SET " + key + " somebody"}) {
+    std::filesystem::remove(file("ready"));
+    auto child = start(run_with_short_lease({}, until_signalled(), "6s"));
+    ASSERT_TRUE(exists("ready"));
+    redis.say("ACL LOG RESET");
+    redis.say("ACL SETUSER default -@scripting");
+    EXPECT_TRUE(eventually([this] { return !redis.command("ACL", "LOG").elements.empty(); }));
+    redis.say(loss);
+    redis.say("ACL SETUSER default +@all");
+    EXPECT_EQ(status_of(child), 75);
+    EXPECT_THAT(err(), AllOf(HasSubstr("was lost"), Not(HasSubstr("the last renewal failed"))));
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test
