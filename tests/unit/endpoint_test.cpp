@@ -579,6 +579,18 @@ TEST(SocketError, IsTransientIfAServiceHasNoBackend) {
   EXPECT_TRUE(redis_lock::detail::failure_of_socket(EPERM).is_transient());
 }
 
+TEST(Secrets, AreLeftOutWithTheEchoOfTheirCommand) {
+  using redis_lock::detail::without_secrets;
+  const auto endpoint = Endpoint::parse("redis://command:sesame%0A@host");
+  for (const std::string name : {"'AUTH'", "`AUTH`", "'auth'", "'SENTINEL'"}) {
+    const auto refusal = "ERR unknown command " + name;
+    for (const auto* echo : {"", ", with args beginning with: 'command' 'sesame ' ", " ses"})
+      EXPECT_EQ(without_secrets(refusal + echo, endpoint), refusal);
+  }
+  const std::string other = "ERR unknown command 'SELECT', with args beginning with: '3' ";
+  EXPECT_EQ(without_secrets(other, Endpoint{}), other);
+}
+
 TEST(Secrets, AreRemovedAsWholeWords) {
   Endpoint endpoint;
   endpoint.username = "h";
@@ -588,7 +600,6 @@ TEST(Secrets, AreRemovedAsWholeWords) {
   };
   EXPECT_EQ(shown("for the 'auth' command"), "for the 'auth' command");
   EXPECT_EQ(shown("'h' '" + endpoint.password + "' h"), "'***' '***' ***");
-  EXPECT_EQ(shown("'" + endpoint.password.substr(0, 40) + "'"), "'***'") << "cut by the server";
   endpoint.username = "user";
   endpoint.password = "password";
   EXPECT_EQ(shown("'user' 'password'"), "'***' '***'");
