@@ -57,3 +57,7 @@ touch -r "$build/redis_lock_compiled.pc" "$prefix/share/pkgconfig/redis_lock_com
 ar rc "$build/libredis_lock_compiled_debug.a"
 cmake --install "$build" --prefix "$prefix" --component dev >/dev/null
 expect_words "$(PKG_CONFIG_PATH=$prefix/share/pkgconfig pkg-config --libs redis_lock_compiled)" "-lredis_lock_compiled_debug "
+
+# A subproject gives the right reason for leaving out the compiled library.
+configure "$project/tests/package/fetch_content" -DREDIS_LOCK_INSTALL=ON
+expect_words "$(cmake --install "$work/fetch_content" --prefix "$prefix" --component dev)" "only a top-level build installs"
