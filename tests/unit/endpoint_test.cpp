@@ -600,6 +600,7 @@ TEST(Secrets, AreRemovedAsWholeWords) {
   };
   EXPECT_EQ(shown("for the 'auth' command"), "for the 'auth' command");
   EXPECT_EQ(shown("'h' '" + endpoint.password + "' h"), "'***' '***' ***");
+  EXPECT_EQ(shown("'" + endpoint.password.substr(0, 40) + "'"), "'***'") << "cut by the server";
   endpoint.username = "user";
   endpoint.password = "password";
   EXPECT_EQ(shown("'user' 'password'"), "'***' '***'");
