@@ -200,5 +200,17 @@ TEST_F(SharedOutage, GivesALateCallerItsOwnRetryFor) {
   EXPECT_GE(watch.elapsed(), retry_for - clock_error);
 }
 
+TEST(WriteUnderSeveralLocks, IsRetriedOnlyUntilTheFirstOfThemExpires) {
+  RedisServer server;
+  redis_lock::MultiLock locks{Client{server.uri("retry_for=20s")}, {"a", "b"}, leased_for(60s)};
+  locks.lock();
+  locks.at("b").extend(1s);
+  server.kill();
+  const Stopwatch watch;
+  EXPECT_THROW(locks.guarded_once("result", 1min, "return 1"), Error);
+  EXPECT_LT(watch.elapsed(), soon);
+  server.restart();
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -220,5 +220,16 @@ TEST_F(LazyServer, IsNudgedUntilAllRepliesHaveCome) {
   EXPECT_LT(watch.elapsed(), 2900ms) << "not when the time of the BLPOP is over";
 }
 
+TEST(LocksInSeveralSlots, GuardNoWriteTogether) {
+  const RedisServer server{Transport::tcp};
+  const FakeServer discovery_server{FakeServer::each_command([&](const Command& command) {
+    return command.front() == "CLUSTER" ? "*1\r\n" + slots_at(server.endpoint().port) : "+OK\r\n";
+  })};
+  redis_lock::MultiLock locks{Client{cluster_at(discovery_server, server.endpoint())}, {"a", "b"}};
+  locks.lock();
+  EXPECT_THAT(message_of<std::invalid_argument>([&] { return locks.guarded_eval("return 1"); }),
+              HasSubstr("different slots"));
+}
+
 }  // namespace
 }  // namespace redis_lock_test

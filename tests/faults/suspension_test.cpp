@@ -1,6 +1,6 @@
 // A suspended machine. These tests are a separate program, whose CLOCK_BOOTTIME jumps on demand.
 // CLOCK_MONOTONIC, on which threads sleep, does not jump. Its getentropy() can repeat itself, as in
-// the clones of a suspended machine.
+// the clones of a suspended machine. A thread can be preempted after it has unlocked a mutex.
 
 #include <dlfcn.h>
 #include <unistd.h>
@@ -12,11 +12,23 @@
 #include <redis_lock/testing.hpp>
 
 #include "role_fault.hpp"
+#include "support/await_sleep.hpp"
 
 namespace {
 std::atomic<std::time_t> suspended{0};      // in seconds
 std::atomic<int> repeated_random_calls{0};  // how many further calls get the same random bits
+/// Runs whenever this thread has unlocked a mutex, until it returns true. May be null.
+thread_local const std::function<bool()>* preemption = nullptr;
 }  // namespace
+
+extern "C" int pthread_mutex_unlock(pthread_mutex_t* mutex) noexcept {
+  static const auto unlock =
+      reinterpret_cast<int (*)(pthread_mutex_t*)>(::dlsym(RTLD_NEXT, "pthread_mutex_unlock"));
+  const int result = unlock(mutex);
+  if (const auto* const work = std::exchange(preemption, nullptr); work && !(*work)())
+    preemption = work;
+  return result;
+}
 
 extern "C" int getentropy(void* bytes, std::size_t size) {
   static const auto get = reinterpret_cast<decltype(&getentropy)>(::dlsym(RTLD_NEXT, "getentropy"));
@@ -188,6 +200,55 @@ TEST_F(WaitLimit, MakesACallWithoutDeadlineStartAgainAfterFiveSecondsOrMore) {
 
 TEST_F(WaitLimit, DoesNotApplyToACallWithADeadline) {
   EXPECT_EQ(stats_after_long_wait([](auto& locks) { return locks.try_lock_for(1h); }).released, 0U);
+}
+
+/// A held lock that may be handed off once, for the next half hour.
+class PreemptedHandoff : public ::testing::Test {
+ protected:
+  PreemptedHandoff() {
+    lock->lock();
+    lock->extend(150min);
+    first_id = lock->id();
+  }
+
+  /// Unlocks, and runs `work` just after unlock() has woken the next thread.
+  void unlock_preempted_by(const std::function<void()>& work) {
+    const std::function<bool()> once = [&] { return work(), true; };
+    preemption = &once;
+    lock->unlock();
+    preemption = nullptr;
+  }
+
+  std::optional<redis_lock::FakeLock> lock{std::in_place, Client{"redis://unused"}, unique_name(),
+                                           with(&Options::local_handoffs, 1U, leased_for(2h))};
+  std::string first_id;
+};
+
+TEST_F(PreemptedHandoff, LeavesTheObjectFreeIfTheNextThreadFinishesFirst) {
+  auto next = start_and_await_sleep([this] {
+    const std::lock_guard guard{*lock};
+    EXPECT_EQ(lock->id(), first_id);
+  });
+  unlock_preempted_by([&] { next.join(); });
+  EXPECT_TRUE(lock->try_lock());
+}
+
+TEST_F(PreemptedHandoff, IsReplacedByANewLeaseEvenIfTheAgedOneFailsToRelease) {
+  std::atomic<bool> is_unlocking{false};
+  const std::function<bool()> age = [&] {
+    if (!is_unlocking) return false;
+    suspended += 3600;
+    lock->fail_next(errc::connection_failed);
+    return true;
+  };
+  auto next = start_and_await_sleep([&] {
+    preemption = &age;
+    EXPECT_TRUE(lock->try_lock_for(2h));
+    EXPECT_NE(lock->id(), first_id);
+  });
+  is_unlocking = true;
+  lock->unlock();
+  next.join();
 }
 
 }  // namespace

@@ -439,5 +439,21 @@ TEST(BorrowedLock, CannotReleaseTheLockOfItsSuccessor) {
   EXPECT_EQ(next.owner(), next.id());
 }
 
+TEST(RefusedContext, ReportsTheErrorAfterWhichTheServerHasFallenSilent) {
+  for (const std::string reply : {"-DENIED protected mode\r\n", "+stale\r\n"}) {
+    const FakeServer server{FakeServer::always(reply)};
+    const auto context = connect_to_lend(server.endpoint());
+    redisSetTimeout(context.get(), timeval{1, 0});
+    Lock lock{context.get(), "name"};
+    const auto attempt = [&] { return lock.try_lock(); };
+    if (reply.front() == '-') {
+      EXPECT_THAT(message_of(attempt), HasSubstr("protected mode"));
+    } else {
+      EXPECT_EQ(error_of(attempt), errc::timed_out);
+    }
+    EXPECT_NE(context->err, 0) << "its owner must not read the lock's replies";
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test

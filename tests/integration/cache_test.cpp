@@ -459,13 +459,19 @@ TEST(CacheTenants, ShareNoComputation) {
     endpoint.retry_for = 0ms;
     return Cache{endpoint}.get_or_create("settings", 60s, create, {}, computing);
   };
-  RedisServer server{Transport::own_address};
+  RedisServer server{Transport::own_address}, other{Transport::own_address};
   server.kill();
+  other.kill();
   const auto at = address_of(server.endpoint());
   const std::vector<std::pair<std::string, std::string>> pairs{
       {"redis://:red@" + at, "redis://:blue@" + at},
       {"redis://red:x@" + at, "redis://blue:x@" + at},
       {"redis://a:bc@" + at, "redis://ab:c@" + at},
+      {"redis://" + at + "?namespace=red", "redis://" + at + "?namespace=blue"},
+      {"redis://" + at + "/1", "redis://" + at + "/2"},
+      {"redis://" + at, other.uri()},
+      {"redis://" + at, "redis+cluster://" + at},
+      {"redis+sentinel://" + at + "/red", "redis+sentinel://" + at + "/blue"},
       {"redis://" + at, "rediss://" + at},
       {"rediss://" + at + "?server_name=red", "rediss://" + at + "?server_name=blue"},
       {"rediss://" + at + "?cert_file=a&key_file=k", "rediss://" + at + "?cert_file=b&key_file=k"},

@@ -25,6 +25,22 @@ TEST_F(DeferredUnlock, OutlivesTheLastClientInACallback) {
   EXPECT_FALSE(redis.exists(key));
 }
 
+TEST_F(DeferredUnlock, WaitsForItsReplyIfNoConnectionIsIdle) {
+  const RedisServer server;
+  Proxy proxy{server.endpoint()};
+  Lock lock{proxy.uri("command_timeout=60s"), name, deferred(leased_for(60s))};
+  lock.lock();
+  proxy.hold("EVAL");
+  auto write = in_background([&] { return error_of([&] { lock.guarded_set("data", "late"); }); });
+  EXPECT_TRUE(eventually([&] { return proxy.holds(); }));
+  lock.unlock();
+  EXPECT_FALSE(Redis{server.endpoint()}.exists(key));
+  proxy.deliver_held();
+  EXPECT_EQ(write.get(), errc::not_owned);
+  EXPECT_TRUE(lock.try_lock());
+  EXPECT_EQ(proxy.seen("BLPOP"), 0) << "there is no pending release to wait for";
+}
+
 TEST_F(DeferredUnlock, IsFinishedByTheDestructorOfTheClient) {
   int reports = 0;
   {

@@ -427,5 +427,22 @@ TEST_F(Refusal, ByAnUnexpectedReplyIsAProtocolError) {
   }
 }
 
+class SplitKeys : public Steps {
+ protected:
+  SplitKeys() : Steps({"lock:n", "lock-signal:n", "lock-fence:n"}) { begin(); }
+  const Replies refusal{error("TRYAGAIN Multiple keys request during rehashing of slot"),
+                        integer(-2)};
+};
+
+TEST_F(SplitKeys, AreRetriedAfterAPause) {
+  EXPECT_EQ(answer(refusal).action, Action::pause);
+  EXPECT_EQ(acquisition().on_pause_end(start, false).action, Action::exchange);
+  EXPECT_EQ(answer({string("1"), integer(30'000)}).action, Action::acquired);
+}
+
+TEST_F(SplitKeys, AreNotRetriedAfterACancellation) {
+  EXPECT_EQ(answer(refusal, 0ms, /*is_cancelled=*/true).action, Action::done);
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -454,5 +454,14 @@ TEST_F(FakeLocks, ThrowIfLostEvenIfNothingElseHasNoticedTheExpiry) {
   EXPECT_EQ(error_of([&] { brief->throw_if_lost(); }), errc::lease_lost);
 }
 
+TEST_F(FakeLocks, CanBeLockedAgainAfterALossWhoseReleaseFails) {
+  const auto lost = make();
+  lost->lock();
+  lost->lose();
+  lost->fail_next(errc::connection_failed);
+  EXPECT_TRUE(lost->try_lock());
+  EXPECT_TRUE(lost->owns_lock());
+}
+
 }  // namespace
 }  // namespace redis_lock_test

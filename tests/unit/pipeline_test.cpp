@@ -11,6 +11,7 @@
 
 #include <redis_lock/detail/net/connection.hpp>
 
+#include "replies.hpp"
 #include "socket_pair.hpp"
 #include "support/eventually.hpp"
 
@@ -148,6 +149,16 @@ TEST_F(Pipelining, SendsTheRestOfALargeAsynchronousRequest) {
   EXPECT_TRUE(eventually([&] { return connection.advance_exchange(first, replies); }));
   system::shut_down(connection.socket());  // ends a server that still waits
   server.join();
+}
+
+TEST_F(Pipelining, RetriesLaterInsteadOfFollowingASecondRedirect) {
+  for (const char* const redirect : {"ASK 1 other:1", "MOVED 1 other:1"}) {
+    Resend resend{{"target", 1}};
+    resend.add(ping, 0);
+    Replies replies(1), again{status("OK"), error(redirect)};
+    resend.merge_replies(replies, again);
+    EXPECT_TRUE(replies.front().is_error("TRYAGAIN")) << replies.front().text;
+  }
 }
 
 }  // namespace
