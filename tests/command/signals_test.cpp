@@ -180,19 +180,27 @@ TEST_F(SignalledRun, HasEndedTheCommandWhenTheLeaseEnds) {
 /// A host on which a search of /proc lasts for as long as the test wants: see full_host.cpp.
 class FullHost : public SignalledRun {
  protected:
-  /// Starts a command that survives TERM, with a worker that has its own session.
+  /// Starts a command that survives TERM, and two children that have their own sessions. The main
+  /// thread starts `step`. Another thread starts `worker`, so that only a search finds it.
   [[nodiscard]] Child start_job(const std::string& grace) {
-    const std::string script =
-        "setsid sh -c 'trap \"\" TERM; echo $$ > child; exec sleep 60' & "
-        "trap 'touch heard' TERM; echo $$ > pid; until wait; do :; done";
+    std::ofstream{file("job.py")} << R"(
+import os, signal, subprocess, threading
+def start(name):
+  subprocess.run(["setsid", "sh", "-c", f"trap '' TERM; echo $$ > {name}; exec sleep 60"])
+signal.signal(signal.SIGTERM, lambda *_: open("heard", "w"))
+open("pid", "w").write(str(os.getpid()))
+threading.Thread(target=start, args=["worker"]).start()
+start("step"))";
     ::setenv("LD_PRELOAD", REDIS_LOCK_FULL_HOST, 1);
-    auto job = start(run({"--expire", "3s", "--grace", grace}, script));
+    auto job = start(
+        run({"--expire", "3s", "--grace", grace}, "LD_PRELOAD= exec /usr/bin/python3 job.py"));
     ::unsetenv("LD_PRELOAD");
     command = pid_in("pid");
-    worker = pid_in("child");
+    step = pid_in("step");
+    worker = pid_in("worker");
     return job;
   }
-  void slow_down(const std::string& step) { std::ofstream{marker = file("slow-" + step)}; }
+  void slow_down(const std::string& what) { std::ofstream{marker = file("slow-" + what)}; }
   void refuse_renewals() { redis.command("ACL", "SETUSER", "default", "-@scripting"); }
   /// Waits until the process has ended or is paused.
   [[nodiscard]] static bool stops_working(int pid) {
@@ -205,17 +213,19 @@ class FullHost : public SignalledRun {
     std::filesystem::remove(marker);
     EXPECT_EQ(status_of(job), status) << err();
     EXPECT_TRUE(ends(command));
+    EXPECT_TRUE(ends(step));
     EXPECT_TRUE(ends(worker)) << "it must not be taken for a daemon";
   }
 
-  int command = 0, worker = 0;
+  int command = 0, step = 0, worker = 0;
   std::string marker;
 };
 
-TEST_F(FullHost, StopsTheCommandAlthoughNoSearchHasFoundIt) {
+TEST_F(FullHost, StopsTheCommandAndItsStepWithoutASearch) {
   auto job = start_job("1s");
   slow_down("listing");
   refuse_renewals();
+  EXPECT_TRUE(stops_working(step));
   EXPECT_TRUE(stops_working(command));
   expect_all_to_end_after_the_search(job);
 }
@@ -242,7 +252,7 @@ TEST_F(FullHost, StopsTheCommandDuringTheSearchForAForwardedSignal) {
   slow_down("stat");
   job.kill(SIGWINCH);
   EXPECT_TRUE(exists("searching"));
-  job.kill(SIGCONT);
+  for (int i = 0; i < 1000; ++i) job.kill(SIGRTMIN);  // more than fit the socket to the guardian
   refuse_renewals();
   EXPECT_TRUE(stops_working(command));
   expect_all_to_end_after_the_search(job);
