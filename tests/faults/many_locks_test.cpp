@@ -32,7 +32,8 @@ class ManyLocks : public OnOwnServer {
   }
   ~ManyLocks() override { pool.give_back(std::move(occupied)); }
 
-  /// Returns a connection that measures no round trips, and so is overdue only after command_timeout.
+  /// Returns a connection that measures no round trips, and so is overdue only after
+  /// command_timeout.
   [[nodiscard]] std::unique_ptr<internal::Connection> open_connection() const {
     const auto& endpoint = client.endpoint();
     internal::SocketConnector connector{internal::address_of_path(endpoint.unix_socket), 0,
