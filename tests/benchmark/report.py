@@ -176,6 +176,8 @@ def many_locks_table() -> Table:
          ("renewal_cpu_percent", "10,000 locks")],
         ["Acquiring 1,500 free locks at once with `async_lock()` and a round trip of 100 ms, relative to 1,500 raw "
          "connections", "time ratio", ("burst_over_raw", "1500 locks")],
+        ["Longest time from a crashed holder's expiry to the grant, for 1,000 locks that expire within a second, with "
+         "a round trip of 30 ms", "ms", ("longest_takeover_ms", "1000 locks")],
     ]
 
 

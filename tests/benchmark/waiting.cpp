@@ -2,7 +2,8 @@
 ///
 /// - of a free lock, relative to lock();
 /// - in a hand-off, relative to a hand-off to lock();
-/// - of many free locks at once, relative to raw connections.
+/// - of many free locks at once, relative to raw connections;
+/// - of many locks whose holder has crashed.
 
 #include <deque>
 #include <future>
@@ -156,6 +157,33 @@ void measure_burst(int count) {
   }
 }
 
+/// Measures the longest time from the expiry of a lease to the grant. One Client waits for `count`
+/// locks that expire within a second, on a server that has a round trip of 30 ms.
+void measure_takeover(int count) {
+  const RedisServer server;
+  redis_lock_test::Redis redis{server.endpoint()};
+  redis_lock_test::Proxy distant{server.endpoint()};
+  distant.delay_replies(30ms);
+  const Client client{distant.endpoint()};
+  std::deque<std::promise<Clock::duration>> delays;
+  std::deque<Lock> locks;
+  const auto start = Clock::now();
+  for (int i = 0; i < count; ++i) {
+    const auto name = std::to_string(i);
+    const auto expiry = start + 5s + 1000ms * i / count;
+    redis.command("SET", "lock:" + name, "crashed", "PX",
+                  std::to_string((expiry - Clock::now()) / 1ms));
+    async_lock(locks.emplace_back(client, name),
+               [expiry, &delay = delays.emplace_back()](const Error* error, const Guard&) {
+                 if (error) return delay.set_exception(std::make_exception_ptr(*error));
+                 delay.set_value(Clock::now() - expiry);
+               });
+  }
+  Clock::duration longest{};
+  for (auto& delay : delays) longest = std::max(longest, delay.get_future().get());
+  report("longest_takeover_ms", std::to_string(count) + " locks", microseconds(longest) / 1000);
+}
+
 }  // namespace
 
 int main() {
@@ -165,6 +193,7 @@ int main() {
   descriptors.rlim_cur = descriptors.rlim_max;
   ::setrlimit(RLIMIT_NOFILE, &descriptors);
   measure_burst(1500);  // before the program is pinned, because its proxy needs CPU time too
+  for (int i = 0; i < repetitions(3); ++i) measure_takeover(1000);
   for (int i = 0; i < repetitions(11); ++i) {
     for (const auto transport : transports) compare_with_blocking(transport);
   }
