@@ -1,3 +1,5 @@
+#include <redis_lock/detail/lock/single_server.hpp>
+
 #include "faults.hpp"
 // Calls that are in progress when their lock object is destroyed, and grants that no caller takes.
 
@@ -289,6 +291,50 @@ TEST_F(ReportOfAClosingLock, MayDestroyTheLock) {
   lock->lock();
   redis.command("DEL", key);
   EXPECT_TRUE(reports_from_callback([&its = *lock] { its.unlock(); }));
+}
+
+class StateOfALock : public OnOwnServer {
+ protected:
+  struct InspectedLock : Lock {
+    using Lock::Lock;
+    using Lock::state;
+  };
+  std::optional<InspectedLock> lock;
+};
+
+TEST_F(StateOfALock, KeepsNoEarlierLease) {
+  lock.emplace(server.uri(), name, renewed_for(1h)).lock();
+  const std::weak_ptr<const void> first = lock->state().latest_lease();
+  lock->unlock();
+  lock->lock();
+  EXPECT_TRUE(first.expired());
+}
+
+TEST_F(StateOfALock, OutlivesAnOnLostThatDestroysTheLockDuringARelock) {
+  const auto context = connect_to_lend(server.endpoint());
+  const auto destroy = [this](std::error_code) {
+    const std::weak_ptr<const void> waits = lock->state().local_state().pending_waits;
+    lock.reset();
+    EXPECT_FALSE(waits.expired()) << "lock() still reads the list";
+  };
+  lock.emplace(context.get(), name, with(&Options::on_lost, destroy, leased_for(expiring_lease)))
+      .lock();
+  sleep_past(lock->expires_at() + clock_error);
+  EXPECT_EQ(error_of([this] { lock->lock(); }), std::errc::operation_canceled);
+  lock.reset();
+}
+
+TEST_F(StateOfALock, OutlivesAReportThatDestroysTheLockDuringTheCallOfACallback) {
+  const std::string long_name(40, 'n');
+  SyncLog<std::string> messages;
+  Lock holder{server.uri(), long_name};
+  lock.emplace(server.uri(), long_name,
+               with(&Options::on_wait_ended, [this](const auto&) { lock.reset(); }));
+  async_lock(holder, [&](const Error*, std::unique_lock<Lock>) {
+    messages.add(message_of([this] { return lock->try_lock(); }));
+  });
+  ASSERT_TRUE(eventually([&] { return messages.size() == 1; }));
+  EXPECT_THAT(messages.values().front(), HasSubstr(long_name));
 }
 
 }  // namespace

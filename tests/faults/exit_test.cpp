@@ -62,6 +62,25 @@ TEST_F(ProcessExit, WakesNoWaiterBeforeAMinHoldHasEnded) {
       << "the first waiter would lose its position";
 }
 
+TEST_F(ProcessExit, AwaitsTheQueuedReleaseOfAStaticLockWhoseClientIsNeverDestroyed) {
+  Child child{[&]() -> int {
+    auto endpoint = server.endpoint();
+    endpoint.connect_timeout = endpoint.command_timeout = patience;
+    endpoint.credentials = [] {
+      std::this_thread::sleep_for(200ms);  // a new connection takes longer than the exit
+      return redis_lock::Credentials{};
+    };
+    static const auto* const client = new Client{endpoint};
+    static Lock lock{*client, name, leased_for(600s)};
+    auto given = acquired(lock);
+    redis.command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
+    given.guard.unlock();
+    std::exit(0);
+  }};
+  EXPECT_EQ(end_of(child), exit_with(0));
+  EXPECT_FALSE(redis.exists(key));
+}
+
 TEST_F(ProcessExit, MayBeginInACallback) {
   Child child{[&]() -> int {
     static const Client client{server.uri()};

@@ -219,7 +219,22 @@ class PreemptedHandoff : public ::testing::Test {
     preemption = nullptr;
   }
 
-  std::optional<redis_lock::FakeLock> lock{std::in_place, Client{"redis://unused"}, unique_name(),
+  /// Hands the lock to a thread that calls `acquire`, and that runs `work` as soon as it wakes.
+  void hand_off_to(const std::function<void()>& acquire, const std::function<void()>& work) {
+    std::atomic<bool> is_unlocking{false};
+    const std::function<bool()> once_woken = [&] { return is_unlocking && (work(), true); };
+    auto next = start_and_await_sleep([&] {
+      preemption = &once_woken;
+      acquire();
+    });
+    is_unlocking = true;
+    lock->unlock();
+    next.join();
+  }
+
+  const Client client{"redis://unused"};
+  const std::string name = unique_name();
+  std::optional<redis_lock::FakeLock> lock{std::in_place, client, name,
                                            with(&Options::local_handoffs, 1U, leased_for(2h))};
   std::string first_id;
 };
@@ -234,21 +249,57 @@ TEST_F(PreemptedHandoff, LeavesTheObjectFreeIfTheNextThreadFinishesFirst) {
 }
 
 TEST_F(PreemptedHandoff, IsReplacedByANewLeaseEvenIfTheAgedOneFailsToRelease) {
-  std::atomic<bool> is_unlocking{false};
-  const std::function<bool()> age = [&] {
-    if (!is_unlocking) return false;
+  const auto age = [this] {
     suspended += 3600;
     lock->fail_next(errc::connection_failed);
-    return true;
   };
+  hand_off_to([this] { EXPECT_TRUE(lock->try_lock_for(2h)); }, age);
+  EXPECT_NE(lock->id(), first_id);
+}
+
+TEST_F(PreemptedHandoff, IsReleasedIfTheObjectIsDestroyedBeforeTheNextThreadAcceptsIt) {
+  hand_off_to([this] { EXPECT_THROW(lock->lock(), std::system_error); }, [this] { lock.reset(); });
+  EXPECT_FALSE(redis_lock::FakeLock(client, name).locked());
+}
+
+TEST_F(PreemptedHandoff, DelaysTheDestructionOfTheObjectByTheNextThread) {
+  std::atomic<bool> is_destroyed{false};
   auto next = start_and_await_sleep([&] {
-    preemption = &age;
-    EXPECT_TRUE(lock->try_lock_for(2h));
-    EXPECT_NE(lock->id(), first_id);
+    lock->lock();
+    lock.reset();
+    is_destroyed = true;
   });
-  is_unlocking = true;
-  lock->unlock();
+  unlock_preempted_by([&] {
+    await_sleep();
+    EXPECT_FALSE(is_destroyed) << "unlock() still uses the object";
+  });
   next.join();
+}
+
+TEST(PreemptedCallback, LeavesNoLockHeldWheneverItsObjectIsDestroyed) {
+  const Client client{"redis://unused"};
+  for (int moment = 1, unlocks = 1; moment <= unlocks; ++moment) {
+    const auto name = unique_name();
+    std::optional<redis_lock::FakeLock> lock;
+    std::thread destroyer;
+    unlocks = 0;
+    const std::function<bool()> destroy = [&] {
+      if (++unlocks == moment) destroyer = start_and_await_sleep([&] { lock.reset(); });
+      return false;
+    };
+    const auto lock_again = [&](const Event& event) {
+      if (event.kind != Event::Kind::released || unlocks > 0) return;
+      preemption = &destroy;
+      (void)error_of([&] { lock->lock(); });
+      preemption = nullptr;
+    };
+    lock.emplace(client, name, with(&Options::on_event, lock_again)).lock();
+    lock->unlock();
+    if (destroyer.joinable()) destroyer.join();
+    lock.reset();
+    EXPECT_GT(unlocks, 0);
+    EXPECT_FALSE(redis_lock::FakeLock(client, name).locked()) << moment;
+  }
 }
 
 }  // namespace

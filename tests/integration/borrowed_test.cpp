@@ -30,6 +30,12 @@ class BorrowedContext : public OnRedis {
   bool broken = false;
 };
 
+TEST_F(BorrowedContext, MustBeABlockingOne) {
+  context->flags &= ~REDIS_BLOCK;
+  EXPECT_THROW(Lock(context.get(), name), std::invalid_argument);
+  context->flags |= REDIS_BLOCK;
+}
+
 TEST_F(BorrowedContext, LocksAndUnlocks) {
   {
     Lock lock{context.get(), name};

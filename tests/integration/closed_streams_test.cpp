@@ -81,5 +81,23 @@ TEST(ClosedStreams, ThatTheProgramOpensStayOpen) {
             0);
 }
 
+TEST(ClosedStreams, AreClosedInAChildThatIsForkedDuringALookUp) {
+  EXPECT_EQ(exit_code_without_streams([] {
+              const redis_lock::detail::system::StandardStreamGuard guard;
+              return Child{open_streams}.exit_code();
+            }),
+            0);
+}
+
+TEST(ClosedStreams, AreGuardedWithoutLeakingADescriptor) {
+  Child child{[] {
+    const int lowest_free = ::dup(STDERR_FILENO);
+    ::close(lowest_free);
+    { const redis_lock::detail::system::StandardStreamGuard guard; }
+    return ::dup(STDERR_FILENO) - lowest_free;
+  }};
+  EXPECT_EQ(child.exit_code(), 0);
+}
+
 }  // namespace
 }  // namespace redis_lock_test

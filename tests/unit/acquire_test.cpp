@@ -444,5 +444,20 @@ TEST_F(SplitKeys, AreNotRetriedAfterACancellation) {
   EXPECT_EQ(answer(refusal, 0ms, /*is_cancelled=*/true).action, Action::done);
 }
 
+class UnusedGrant : public Steps {
+ protected:
+  UnusedGrant() : Steps({"lock:n", "lock-signal:n"}) {}
+};
+
+TEST_F(UnusedGrant, StaysInDoubtIfItsReleaseIsRefused) {
+  make(30s, start + 1s);
+  begin();
+  answer({nil(), integer(500)});
+  answer({nil(), status("OK"), integer(30'000)}, 10s);
+  ASSERT_TRUE(acquisition().is_releasing_after_giving_up());
+  EXPECT_THROW(answer({error("LOADING Redis is loading")}, 10s), Failure);
+  EXPECT_TRUE(acquisition().id_may_hold_lock());
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -355,6 +355,45 @@ TEST_F(PoolRules, AFailedSendRequeuesNothingIfAnotherThreadHasTakenTheReleases) 
   EXPECT_EQ(driver.begin(*open_working()).action, Step::Action::done);
 }
 
+TEST_F(PoolRules, ADestroyedConnectionIsNoLongerAWait) {
+  reserve_and_wait();
+  waiting.reset();
+  EXPECT_TRUE(has_idle(Choice::unreserved)) << "nothing needs the reserved connection";
+}
+
+TEST_F(PoolRules, AnIdleConnectionDoesNotPointToItsLastCaller) {
+  Cancellation cancellation;
+  auto connection = open_working();
+  connection->begin_operation({never, &cancellation});
+  connection->set_progress(Progress::completed_wait);
+  pool.give_back(std::move(connection));
+  connection = pool.take(0, Choice::any);
+  EXPECT_FALSE(connection->operation().cancellation);
+  EXPECT_TRUE(connection->progress() == Progress::none);
+}
+
+TEST_F(PoolRules, AConnectionBelongsToItsServerAndStaysRegisteredForAFailover) {
+  const auto registration = std::make_shared<int>();
+  auto connection = open_working();
+  connection->bind_to({"former-master", 1}, nullptr, registration);
+  EXPECT_EQ(registration.use_count(), 2);
+  pool.give_back(std::move(connection));
+  EXPECT_FALSE(has_idle(Choice::any));
+}
+
+#ifndef _WIN32
+/// The kernel would otherwise keep sending an attempt, which could take the lock much later.
+TEST_F(PoolRules, AConnectionThatHasTimedOutDiscardsItsUnsentBytes) {
+  auto connection = open_working();
+  const Socket copy{::dup(connection->socket())};
+  time_out(std::move(connection), 1h);
+  linger setting{};
+  socklen_t size = sizeof setting;
+  ::getsockopt(copy.get(), SOL_SOCKET, SO_LINGER, &setting, &size);
+  EXPECT_TRUE(setting.l_onoff != 0 && setting.l_linger == 0);
+}
+#endif
+
 #if defined(REDIS_LOCK_TEST_INVARIANTS) && !defined(_WIN32)
 TEST_F(PoolRules, ATestBuildAbortsIfAConnectionGetsASecondDuty) {
   Reservations reservations;

@@ -184,5 +184,20 @@ TEST(Gate, DoesNotKeepALeavingThreadInsideBesideTheLastWaiter) {
   }
 }
 
+TEST(Gate, WakesAWaiterAgainThatANewcomerHasOvertaken) {
+  struct CountingWaiter final : Gate::Waiter {
+    void wake() noexcept override { ++wake_ups; }
+    int wake_ups = 0;
+  } waiter;
+  Gate gate;
+  ASSERT_TRUE(gate.try_enter() && !gate.enqueue(waiter));
+  for (int round = 1; round <= 2; ++round) {
+    for (int newcomer = 0; newcomer < 2; ++newcomer)
+      ASSERT_TRUE(gate.leave_unordered() && gate.try_enter());
+    EXPECT_EQ(waiter.wake_ups, round);
+    EXPECT_FALSE(gate.try_enter_queued(waiter));
+  }
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -47,6 +47,7 @@ class Pipelining : public ::testing::Test {
       sockets.peer_sends(":0\r\n:0\r\n");
     }};
     send();
+    EXPECT_FALSE(connection.has_unsent()) << "they would be sent twice";
     server.join();
   }
 
@@ -159,6 +160,50 @@ TEST_F(Pipelining, RetriesLaterInsteadOfFollowingASecondRedirect) {
     resend.merge_replies(replies, again);
     EXPECT_TRUE(replies.front().is_error("TRYAGAIN")) << replies.front().text;
   }
+}
+
+TEST_F(Pipelining, SendsOneCommandForEachReplyThatARedirectedReleaseExpects) {
+  connection.mark_as_ask_target();
+  defer_release();
+  std::array<char, 100> sent{};
+  ASSERT_GT(system::recv(sockets.peer(), sent.data(), sent.size() - 1, 0), 0);
+  EXPECT_THAT(sent.data(), HasSubstr("ASKING"));
+}
+
+TEST_F(Pipelining, DoesNotMistakeAPendingReplyForAClosedConnection) {
+  defer_release();
+  sockets.peer_sends(":0\r\n");
+  EXPECT_NO_THROW(connection.check_alive());
+  EXPECT_FALSE(connection.has_pending_replies());
+}
+
+TEST_F(Pipelining, ResendsAScriptOnceWithTheLimitsOfItsBatch) {
+  Commands batch;
+  add_call(batch, {&release_script, {"lock:a", "lock-signal:a"}, {"id", "1000"}});
+  batch.add({"WAIT", "1", "1000"}).allow_large_replies();
+  Resend resend;
+  resend.add(batch, 0);
+  resend.add(batch, 1);
+  EXPECT_TRUE(resend.commands().allows_large_replies());
+  EXPECT_EQ(resend.block_time(1s), 1s);
+  Replies replies(2), again{error("NOSCRIPT"), integer(1)};
+  resend.merge_replies(replies, again);
+  EXPECT_FALSE(Resend::for_noscript_replies(batch, replies));
+  batch.clear();
+  EXPECT_FALSE(batch.allows_large_replies());
+}
+
+TEST_F(Pipelining, AcceptsALargeMessageButThenNoLargeReply) {
+  const auto size = size_limit::reply + 100'000;
+  const auto large = '$' + std::to_string(size) + "\r\n" + std::string(size, 'x') + "\r\n";
+  std::thread server{[&] {
+    sockets.peer_sends(large);
+    (void)system::send(sockets.peer(), large.data(), large.size(), system::no_signal);
+  }};
+  EXPECT_EQ(connection.await_message(never).text.size(), size);
+  EXPECT_THROW((void)connection.exchange(ping), Failure);
+  system::shut_down(sockets.peer());
+  server.join();
 }
 
 }  // namespace

@@ -7,6 +7,7 @@
 
 #include <redis_lock/detail/base/backoff.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/host_and_pid.hpp>
 
 namespace redis_lock_test {
 namespace {
@@ -39,6 +40,14 @@ TEST(RandomId, NeverRepeatsEitherHalf) {
     }
   }
   EXPECT_EQ(halves.size(), 2 * sources * of_each);
+}
+
+TEST(RandomId, CanNameItsHostAndProcess) {
+  const auto prefix = redis_lock::host_and_pid();
+  const auto host_size = prefix.find(':');
+  EXPECT_GT(host_size, 0U);
+  EXPECT_EQ(prefix.substr(host_size),
+            ':' + std::to_string(redis_lock::detail::system::process_id()) + ':');
 }
 
 }  // namespace

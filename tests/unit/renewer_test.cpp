@@ -310,5 +310,78 @@ TEST(Renewal, WakesEachExtensionThatWaitsForItsBatch) {
   for (auto& extension : extensions) extension.join();
 }
 
+/// A Renewer whose loop does not run, so that the test takes each step.
+class SteppedRenewer : public ::testing::Test {
+ protected:
+  struct Job final : RenewalJob {
+    using RenewalJob::RenewalJob;
+    void advance() noexcept override {
+      for (const auto& each : leases) each->latest_renewal = {ScriptResult::ok};
+      report_outcomes();
+    }
+    void cancel() noexcept override { is_cancelled = true; }
+    bool is_cancelled = false;
+  };
+
+  SteppedRenewer() {
+    loop->add(renewer);
+    renewer->track_lease(lease);
+  }
+  ~SteppedRenewer() override { renewer->stop(); }
+
+  void start_renewal() {
+    renewer->renew_all_now();
+    renewer->advance();
+  }
+
+  std::shared_ptr<Job> job;  // the latest renewal, or null
+  const std::shared_ptr<Lease> lease = begin_lease(1h);
+  const std::shared_ptr<Loop> loop = std::make_shared<Loop>();
+  const std::shared_ptr<Renewer> renewer = std::make_shared<Renewer>(
+      loop, 1s,
+      Renewer::Hooks{[this](Leases batch, Time until) {
+                       return job = std::make_shared<Job>(std::move(batch), until);
+                     },
+                     nullptr});
+};
+
+TEST_F(SteppedRenewer, LeavesNothingInTheLoopWhenItStops) {
+  start_renewal();
+  renewer->stop();
+  EXPECT_TRUE(job->is_cancelled);
+  EXPECT_FALSE(lease->is_renewal_in_flight) << "an extension would wait forever";
+  EXPECT_EQ(job.use_count(), 1);
+  EXPECT_EQ(renewer.use_count(), 1);
+}
+
+TEST_F(SteppedRenewer, ForgetsALeaseThatIsUnlockedDuringItsRenewal) {
+  start_renewal();
+  renewer->untrack_without_waiting(*lease);
+  std::exchange(job, nullptr)->advance();
+  EXPECT_EQ(lease.use_count(), 1);
+}
+
+TEST_F(SteppedRenewer, RenewsTheLeaseThatFollowsAnUnlockedOne) {
+  renewer->untrack_without_waiting(*lease);
+  EXPECT_EQ(lease.use_count(), 1);
+  const auto next = begin_lease(1min);
+  renewer->track_lease(next);
+  start_renewal();
+  ASSERT_TRUE(next->is_renewal_in_flight);
+  job->advance();
+  EXPECT_TRUE(next->extra_renewal_at == never) << "one extra renewal is enough";
+}
+
+TEST_F(SteppedRenewer, SendsNoRenewalAfterMaxHoldForAShortExtension) {
+  lease->stop_renewing_at = Time::clock::now();
+  {
+    const PauseRenewal pause{renewer.get(), lease};
+    lease->end.on_extension_sent(Time::clock::now(), 1min);
+    lease->end.on_confirmed();
+  }
+  renewer->advance();
+  EXPECT_FALSE(job);
+}
+
 }  // namespace
 }  // namespace redis_lock_test
