@@ -344,5 +344,14 @@ TEST_F(ReservedConnection, ThatCannotBeOpenedEndsNoWait) {
   EXPECT_TRUE(waiter.get());
 }
 
+TEST(RefusedAttempt, ReturnsItsConnectionToThePool) {
+  const RedisServer server;
+  Redis{server.endpoint()}.say("RPUSH lock:list element");
+  const Proxy proxy{server.endpoint()};
+  Lock lock{proxy.uri("command_timeout=10s"), "list"};
+  for (int i = 0; i < 2; ++i) EXPECT_THROW(lock.lock(), Error);
+  EXPECT_EQ(proxy.accepted(), 1);
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -277,12 +277,12 @@ TEST_F(PreemptedHandoff, DelaysTheDestructionOfTheObjectByTheNextThread) {
 }
 
 TEST(PreemptedCallback, LeavesNoLockHeldWheneverItsObjectIsDestroyed) {
-  const Client client{"redis://unused"};
-  for (int moment = 1, unlocks = 1; moment <= unlocks; ++moment) {
+  for (int moment = 1;; ++moment) {
+    const Client client{"redis://unused"};
     const auto name = unique_name();
     std::optional<redis_lock::FakeLock> lock;
     std::thread destroyer;
-    unlocks = 0;
+    int unlocks = 0;
     const std::function<bool()> destroy = [&] {
       if (++unlocks == moment) destroyer = start_and_await_sleep([&] { lock.reset(); });
       return false;
@@ -293,12 +293,15 @@ TEST(PreemptedCallback, LeavesNoLockHeldWheneverItsObjectIsDestroyed) {
       (void)error_of([&] { lock->lock(); });
       preemption = nullptr;
     };
-    lock.emplace(client, name, with(&Options::on_event, lock_again)).lock();
+    lock.emplace(client, name, with(&Options::on_event, lock_again));
+    // A change of the holding thread takes a mutex, which adds a moment just before lock() returns.
+    std::thread{[&] { lock->lock(); }}.join();
     lock->unlock();
     if (destroyer.joinable()) destroyer.join();
     lock.reset();
     EXPECT_GT(unlocks, 0);
     EXPECT_FALSE(redis_lock::FakeLock(client, name).locked()) << moment;
+    if (unlocks < moment) break;
   }
 }
 

@@ -383,5 +383,12 @@ TEST_F(SteppedRenewer, SendsNoRenewalAfterMaxHoldForAShortExtension) {
   EXPECT_FALSE(job);
 }
 
+TEST_F(SteppedRenewer, DoesNotKeepTheLoopBusyWithAPausedLease) {
+  renewer->renew_all_now();
+  const PauseRenewal pause{renewer.get(), lease};
+  renewer->advance();
+  EXPECT_TRUE(lease->renewal_or_loss_due_at > Time::clock::now());
+}
+
 }  // namespace
 }  // namespace redis_lock_test
