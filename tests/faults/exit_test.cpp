@@ -8,6 +8,7 @@
 
 #include "integration/async.hpp"
 #include "role_fault.hpp"
+#include "support/await_sleep.hpp"
 #include "support/shared_keys.hpp"
 
 #ifdef REDIS_LOCK_TEST_WITH_ASAN
@@ -465,7 +466,9 @@ TEST_F(ExitBesideThreads, FreesAStaticLockThatAThreadLocksAgainAndAgain) {
       static std::optional<Stopwatch> exiting;
       static const AtExit end{[&] { *was_prompt = exiting->elapsed() < 80ms; }};
       static const Client client{server.uri()};
-      static Lock lock{client, lock_name, renewed_for(60s)};
+      auto options = renewed_for(60s);
+      if (round % 2 == 1) options.local_handoffs = 1;  // the destructor receives the hand-off
+      static Lock lock{client, lock_name, options};
       std::thread{[] {
         while (true) {
           const std::lock_guard guard{lock};
@@ -479,6 +482,23 @@ TEST_F(ExitBesideThreads, FreesAStaticLockThatAThreadLocksAgainAndAgain) {
     ++prompt_exits;
     EXPECT_FALSE(redis.exists("lock:" + lock_name)) << round;
   }
+}
+
+TEST_F(ExitBesideThreads, LetsNoThreadThroughAStaticLockThatIsDestroyed) {
+  run_program([&] {
+    static const AtExit end{[] {
+      stage = 1;
+      await_stage(2);
+      await_sleep();
+    }};
+    static Lock lock{server.uri(), name};
+    std::thread{[] {
+      await_stage(1);
+      stage = 2;
+      lock.lock();
+      ::_exit(1);
+    }}.detach();
+  });
 }
 
 TEST_F(ExitBesideThreads, DoesNotReleaseTheMainThreadsLockIfAWorkerExits) {

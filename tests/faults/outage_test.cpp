@@ -63,6 +63,18 @@ TEST_F(Silence, EndsATimedCallAtItsDeadline) {
   EXPECT_LT(watch.elapsed(), soon);
 }
 
+TEST_F(Silence, EndsATimedCallOverTcpBeforeTheCommandTimeout) {
+  Proxy over_tcp{server.endpoint(), Transport::tcp};
+  Lock lock{over_tcp.uri("command_timeout=30s"), "job"};
+  lock.lock();
+  lock.unlock();
+  over_tcp.pause();
+  const Stopwatch watch;
+  EXPECT_EQ(error_of([&] { return lock.try_lock_for(100ms); }), errc::timed_out);
+  EXPECT_LT(watch.elapsed(), patience);
+  over_tcp.resume();
+}
+
 TEST_F(Silence, DelaysAGuardedWriteUntilTheServerReplies) {
   // The timeout is long, because the write itself is not repeated if its reply is late.
   Lock lock{proxy.uri("command_timeout=1s&retry_for=1m&max_idle=0"), "job"};

@@ -1,4 +1,5 @@
 #include <iterator>
+#include <new>
 #include <optional>
 #include <set>
 #include <string_view>
@@ -6,6 +7,7 @@
 
 #include <gmock/gmock.h>
 
+#include <redis_lock/detail/impl/basic_lock.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 
 #include "replies.hpp"
@@ -248,6 +250,13 @@ TEST(Failures, AboutMovedKeysAreRecognisedInEachWording) {
       is_about_a_moved_key(error("ERR Attempted to access a non local key in a cluster node")));
   EXPECT_FALSE(
       is_about_a_moved_key(error("CROSSSLOT Keys in request don't hash to the same slot")));
+}
+
+/// The caller of lock(error) enters its critical section unless the error is set.
+TEST(ErrorCodeOfACall, IsSetIfMemoryRunsOut) {
+  std::error_code code;
+  EXPECT_FALSE(catch_as_error_code(code, []() -> bool { throw std::bad_alloc{}; }));
+  EXPECT_EQ(code, std::errc::not_enough_memory);
 }
 
 }  // namespace

@@ -9,6 +9,7 @@
 
 #include <gtest/gtest.h>
 
+#include <redis_lock/detail/net/borrowed_connection.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 
 #include "replies.hpp"
@@ -204,6 +205,20 @@ TEST_F(Pipelining, AcceptsALargeMessageButThenNoLargeReply) {
   EXPECT_THROW((void)connection.exchange(ping), Failure);
   system::shut_down(sockets.peer());
   server.join();
+}
+
+/// A proxy closes an idle connection. If that is borrowed, its other locks cannot be extended.
+TEST(KeepAlives, AreScheduledThroughoutALongWait) {
+  SocketPair sockets;
+  const auto context = over(sockets);
+  BorrowedConnection borrowed{*context};
+  auto now = Time::clock::now();
+  auto wait = borrowed.begin_reply_wait(now, 1h, never);
+  for (int i = 0; i < 2; ++i) {
+    now += timing::probe_interval;
+    ASSERT_TRUE(wait.keep_alive_at == now);
+    borrowed.on_timer(wait, now);
+  }
 }
 
 }  // namespace

@@ -390,5 +390,16 @@ TEST_F(SteppedRenewer, DoesNotKeepTheLoopBusyWithAPausedLease) {
   EXPECT_TRUE(lease->renewal_or_loss_due_at > Time::clock::now());
 }
 
+/// Without a callback thread, on_lost runs on the loop. A deadlock there would end all renewals.
+TEST_F(SteppedRenewer, LetsAnOnLostOnItsOwnThreadUnlock) {
+  redis_lock::Options options;
+  options.on_lost = [this](auto&&...) { renewer->untrack_without_waiting(*lease); };
+  const auto expiring = begin_lease(1ms, options);
+  renewer->track_lease(expiring);
+  ASSERT_TRUE(eventually([&] { return !expiring->owned(); }));
+  renewer->advance();
+  EXPECT_EQ(lease.use_count(), 1);
+}
+
 }  // namespace
 }  // namespace redis_lock_test
