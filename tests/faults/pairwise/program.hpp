@@ -358,8 +358,7 @@ class UserProgram {
     const auto* const lock = wait.object.lock;
     const std::lock_guard alone{mutex_};
     auto& holder = lines_[wait.name].holder;
-    const bool may_share =
-        place.kind == "reading" || place.suffers({"empty", "away", "failover", "moved"});
+    const bool may_share = place.kind == "reading" || place.may_lose_keys();
     const bool has_rival =
         board->rival_has[wait.index] && place.names == "own" && place.is_harmless;
     if (((holder != nullptr && !may_share && holder->owns_lock()) || has_rival) &&
