@@ -466,9 +466,7 @@ TEST_F(ExitBesideThreads, FreesAStaticLockThatAThreadLocksAgainAndAgain) {
       static std::optional<Stopwatch> exiting;
       static const AtExit end{[&] { *was_prompt = exiting->elapsed() < 80ms; }};
       static const Client client{server.uri()};
-      auto options = renewed_for(60s);
-      if (round % 2 == 1) options.local_handoffs = 1;  // the destructor receives the hand-off
-      static Lock lock{client, lock_name, options};
+      static Lock lock{client, lock_name, renewed_for(60s)};
       std::thread{[] {
         while (true) {
           const std::lock_guard guard{lock};

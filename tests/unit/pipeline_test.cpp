@@ -196,15 +196,14 @@ TEST_F(Pipelining, ResendsAScriptOnceWithTheLimitsOfItsBatch) {
 
 TEST_F(Pipelining, AcceptsALargeMessageButThenNoLargeReply) {
   const auto size = size_limit::reply + 100'000;
-  const auto large = '$' + std::to_string(size) + "\r\n" + std::string(size, 'x') + "\r\n";
-  std::thread server{[&] {
-    sockets.peer_sends(large);
-    (void)system::send(sockets.peer(), large.data(), large.size(), system::no_signal);
-  }};
+  const auto header = '$' + std::to_string(size) + "\r\n";
+  std::thread server{[&] { sockets.peer_sends(header + std::string(size, 'x') + "\r\n"); }};
   EXPECT_EQ(connection.await_message(never).text.size(), size);
-  EXPECT_THROW((void)connection.exchange(ping), Failure);
-  system::shut_down(sockets.peer());
   server.join();
+  sockets.peer_sends(header);
+  system::end_sending(sockets.peer());
+  EXPECT_THAT(failure_of_run([&] { return connection.exchange(ping); }).what(),
+              HasSubstr("larger than the limit"));
 }
 
 /// A proxy closes an idle connection. If that is borrowed, its other locks cannot be extended.

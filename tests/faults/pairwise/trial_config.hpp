@@ -104,10 +104,10 @@ struct TrialConfig {
     return suffers({"empty", "away", "failover", "moved"}) || (is_sentinel && trouble == "restart");
   }
   /// Whether the program may end with releases that Redis never gets. The guard of an asynchronous
-  /// wait does not wait for its release. After a dropped connection, in a burst, or beside the wait that code=drops cancels, the release is
-  /// queued, and is lost if the program ends without running the destructors: see "A release can
-  /// still be pending" in docs/process.md. A release is also lost if the Client is destroyed with
-  /// its last lock while the server is down.
+  /// wait does not wait for its release. After a dropped connection, in a burst, or beside the wait
+  /// that code=drops cancels, the release is queued. It is then lost if the program ends without
+  /// running the destructors: see "A release can still be pending" in docs/process.md. A release is
+  /// also lost if the Client is destroyed with its last lock while the server is down.
   [[nodiscard]] bool may_drop_releases() const {
     const bool skips_destructors =
         (end == "exit" && home != "global") || (end == "return" && home == "heap");
