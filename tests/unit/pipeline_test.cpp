@@ -206,7 +206,7 @@ TEST_F(Pipelining, AcceptsALargeMessageButThenNoLargeReply) {
               HasSubstr("larger than the limit"));
 }
 
-/// A proxy closes an idle connection. If that is borrowed, its other locks cannot be extended.
+/// A proxy may close an idle connection, and the library cannot replace a borrowed one.
 TEST(KeepAlives, AreScheduledThroughoutALongWait) {
   SocketPair sockets;
   const auto context = over(sockets);
