@@ -452,6 +452,21 @@ TEST_F(ExitBesideThreads, DoesNotReleaseALockThatAnotherThreadHolds) {
   });
 }
 
+TEST_F(ExitBesideThreads, GivesTheHolderOfAStaticLockTimeToUnlock) {
+  run_program([&] {
+    static std::optional<Stopwatch> exiting;
+    static const AtExit end{[] { require(exiting->elapsed() >= 80ms, 1); }};
+    static Lock lock{server.uri(), name};
+    std::thread{[] {
+      lock.lock();
+      stage = 1;
+      sleep_for_ever();
+    }}.detach();
+    await_stage(1);
+    exiting.emplace();
+  });
+}
+
 /// The destructor of a static lock waits 80 ms for a thread that holds or acquires the lock. If
 /// that thread stalls for longer, the lock stays held, as documented. So an exit may leave the key
 /// only after that wait, and the test continues until it has seen ten exits that took less time.

@@ -1,4 +1,5 @@
 #include <atomic>
+#include <chrono>
 #include <cstdlib>
 #include <future>
 #include <memory>
@@ -11,12 +12,14 @@
 
 #include <redis_lock/detail/base/thread.hpp>
 
+#include "support/await_sleep.hpp"
 #include "support/child.hpp"
 
 namespace redis_lock_test {
 namespace {
 
 using redis_lock::detail::ProcessLocal;
+using redis_lock::detail::system::ForkGuard;
 
 /// Counts those of them that live in this process.
 struct State {
@@ -30,6 +33,32 @@ struct State {
 
   static inline std::atomic<int> made{0}, destroyed{0};
 };
+
+TEST(ForkGuards, KeepAChildFromInheritingAHalfFinishedStep) {
+  std::atomic<int> steps{0};
+  std::promise<void> forked;
+  std::thread stepping{[&, is_forked = forked.get_future()] {
+    {
+      const ForkGuard no_fork;
+      ++steps;
+      await_sleep();
+      ++steps;
+    }
+    is_forked.wait();
+  }};
+  while (steps == 0) std::this_thread::yield();
+  Child child{[&] { return steps.load(); }};
+  forked.set_value();
+  stepping.join();
+  EXPECT_EQ(child.exit_code(), 2);
+}
+
+TEST(ForkGuards, ProceedWithoutTheirMutexOnlyAfterALongWait) {
+  const ForkGuard occupying;
+  const Stopwatch watch;
+  std::thread{[] { const ForkGuard waiting; }}.join();
+  EXPECT_GE(watch.elapsed(), std::chrono::milliseconds{300});
+}
 
 TEST(ExitFunctions, AreNotBeingAddedWhileAChildIsForked) {
   using redis_lock::detail::system::ExitFunctions;
