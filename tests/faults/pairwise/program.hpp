@@ -68,6 +68,8 @@ class UserProgram {
     await_end_of_waits();
     give_back_another_lock();
     if (place.ends_at_once()) {  // ends within 16 ms of the last unlock()
+      // See "A thread can still acquire a lock during exit()" in docs/process.md.
+      board->excused += pending_services_;
       board->free_since = steady_clock::now();
       std::this_thread::sleep_for(dice_.draw_time(0ms, 16ms));
       if (place.end == "exit") std::exit(0);
@@ -110,7 +112,11 @@ class UserProgram {
       std::shared_ptr<AnyLock> service;  // a second lock object, with a pending wait of its own
       if (place.code == "drops") {
         service = make_lock(place.kind, home_->clients, name, {});
-        service->wait({}, [](const char*, const Guard&) {});
+        ++pending_services_;
+        service->wait({}, [this](const char*, Guard guard) {
+          if (guard) guard.unlock();
+          --pending_services_;
+        });
       }
       const bool is_in_event = place.hook == "event";
       if (i == 0 || place.names != "object")
@@ -358,7 +364,8 @@ class UserProgram {
     const auto* const lock = wait.object.lock;
     const std::lock_guard alone{mutex_};
     auto& holder = lines_[wait.name].holder;
-    const bool may_share = place.kind == "reading" || place.may_lose_keys();
+    const bool may_share =
+        place.kind == "reading" || place.suffers({"empty", "away", "failover", "moved"});
     const bool has_rival =
         board->rival_has[wait.index] && place.names == "own" && place.is_harmless;
     if (((holder != nullptr && !may_share && holder->owns_lock()) || has_rival) &&
@@ -645,7 +652,8 @@ class UserProgram {
   std::thread loop_;
   /// The number of calls of user code so far, and of those that are running and may use the loop.
   std::atomic<int> user_calls_{0}, posting_users_{0};
-  std::atomic<long> ends_{0};  // the number of waits that have ended
+  std::atomic<int> pending_services_{0};  ///< with code=drops, the second lock objects that wait
+  std::atomic<long> ends_{0};             // the number of waits that have ended
   std::atomic<bool> is_ending_{false};
 
   std::mutex mutex_;  // guards the members below

@@ -59,7 +59,7 @@ FACTORS = {  # The first value of each factor is its usual one.
     #   drop       A server closes its connections.
     #   pause      CLIENT PAUSE
     #   frozen     A server gets SIGSTOP.
-    #   restart    A server restarts, with its data unless sentinels watch it.
+    #   restart    A server restarts, with its data.
     #   empty      A server restarts, without its data unless it is in a cluster.
     #   away       A server is down for 8 s.
     #   failover   A master crashes, and its replica takes over.

@@ -98,20 +98,16 @@ struct TrialConfig {
   [[nodiscard]] bool suffers(std::initializer_list<std::string> troubles) const {
     return std::count(troubles.begin(), troubles.end(), trouble) > 0;
   }
-  /// Returns whether Redis may lose the key of a held lock, and grant the lock again: see "Redis
-  /// loses the lock's key" in docs/safety.md. A master with sentinels restarts without its data.
-  [[nodiscard]] bool may_lose_keys() const {
-    return suffers({"empty", "away", "failover", "moved"}) || (is_sentinel && trouble == "restart");
-  }
   /// Whether the program may end with releases that Redis never gets. The guard of an asynchronous
-  /// wait does not wait for its release. After a dropped connection, in a burst, or beside the wait
-  /// that code=drops cancels, the release is queued. It is then lost if the program ends without
-  /// running the destructors: see "A release can still be pending" in docs/process.md. A release is
-  /// also lost if the Client is destroyed with its last lock while the server is down.
+  /// wait does not wait for its release. After a dropped connection, in a burst, or beside a
+  /// cancelled wait, the release is queued. It is then lost if the program ends without running the
+  /// destructors: see "A release can still be pending" in docs/process.md. A release is also lost
+  /// if the Client is destroyed with its last lock while the server is down.
   [[nodiscard]] bool may_drop_releases() const {
     const bool skips_destructors =
         (end == "exit" && home != "global") || (end == "return" && home == "heap");
-    const bool may_queue = trouble == "drop" || many > 40 || code == "drops";
+    const bool cancels = (code == "drops" && hook == "done") || (code == "cancels" && many > 1);
+    const bool may_queue = trouble == "drop" || many > 40 || cancels;
     const bool is_down = !is_harmless && !suffers_itself() && trouble != "migration";
     const bool destroys_client_early = order == "clients" && end == "destroy";
     return is_async && ((may_queue && skips_destructors) || (destroys_client_early && is_down));

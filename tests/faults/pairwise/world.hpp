@@ -149,7 +149,7 @@ class World {
   /// Starts a master, a replica and three sentinels. With near=one_stale, the first sentinel names
   /// a former master, which either still grants locks or is down.
   void start_sentinels() {
-    nodes_.emplace_back(place.address(0));
+    nodes_.emplace_back(place.address(0), place.trouble == "restart" ? durable : "");
     const auto& master = nodes_.front().address;
     nodes_.emplace_back(place.address(1), "--replicaof " + master + " 6379");
     if (place.is_stale) stranger_.emplace(place.address(2));
