@@ -509,7 +509,7 @@ TEST_F(ExitBesideThreads, LetsNoThreadThroughAStaticLockThatIsDestroyed) {
       await_stage(1);
       stage = 2;
       lock.lock();
-      ::_exit(1);
+      ::_exit(1);  // lock() must not return
     }}.detach();
   });
 }
