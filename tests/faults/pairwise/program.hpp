@@ -68,8 +68,7 @@ class UserProgram {
     await_end_of_waits();
     give_back_another_lock();
     if (place.ends_at_once()) {  // ends within 16 ms of the last unlock()
-      // See "A thread can still acquire a lock during exit()" in docs/process.md.
-      board->excused += pending_services_;
+      if (place.end == "exit" || place.home != "scope") excuse_pending_services();
       board->free_since = steady_clock::now();
       std::this_thread::sleep_for(dice_.draw_time(0ms, 16ms));
       if (place.end == "exit") std::exit(0);
@@ -112,10 +111,10 @@ class UserProgram {
       std::shared_ptr<AnyLock> service;  // a second lock object, with a pending wait of its own
       if (place.code == "drops") {
         service = make_lock(place.kind, home_->clients, name, {});
-        ++pending_services_;
-        service->wait({}, [this](const char*, Guard guard) {
+        is_service_pending_[i] = true;
+        service->wait({}, [this, i](const char*, Guard guard) {
           if (guard) guard.unlock();
-          --pending_services_;
+          is_service_pending_[i] = false;
         });
       }
       const bool is_in_event = place.hook == "event";
@@ -130,6 +129,16 @@ class UserProgram {
           if (user_calls_ < 2 * place.many) call_user(wait, nullptr);
         };
       }
+    }
+  }
+
+  /// Excuses the locks that Redis may grant as the process ends: see "A thread can still acquire a
+  /// lock during exit()" in docs/process.md.
+  void excuse_pending_services() {
+    for (int i = 0; i < place.many; ++i) {
+      if (!is_service_pending_[i]) continue;
+      board->is_wanted_at_exit[i] = true;
+      ++board->excused;
     }
   }
 
@@ -652,9 +661,10 @@ class UserProgram {
   std::thread loop_;
   /// The number of calls of user code so far, and of those that are running and may use the loop.
   std::atomic<int> user_calls_{0}, posting_users_{0};
-  std::atomic<int> pending_services_{0};  ///< with code=drops, the second lock objects that wait
-  std::atomic<long> ends_{0};             // the number of waits that have ended
+  std::atomic<long> ends_{0};  // the number of waits that have ended
   std::atomic<bool> is_ending_{false};
+  /// With code=drops, whether the second lock object of each wait is still waiting.
+  std::atomic<bool> is_service_pending_[most_waits]{};
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable news_;

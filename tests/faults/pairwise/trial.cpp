@@ -140,7 +140,7 @@ class Trial {
   static void check_rival() {
     for (int i = 0; i < place.many; ++i) {
       const auto unlocked = board->unlocked[i].load(), next = board->next[i].load();
-      if (unlocked == Time{} || !board->held[i]) continue;
+      if (unlocked == Time{} || !board->held[i] || board->is_wanted_at_exit[i]) continue;
       // After a lost release, the rival gets the lock only when the lease has expired.
       if (place.may_drop_releases() && (next == Time{} || place.option == "short_lease")) continue;
       const auto wait = (next == Time{} ? steady_clock::now() : next) - unlocked;

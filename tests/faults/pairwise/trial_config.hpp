@@ -190,6 +190,7 @@ struct Board {
   std::atomic<int> excused;
   /// Whether the program has ever held the lock of each wait, and whether the rival holds it now.
   std::atomic<bool> held[most_waits], rival_has[most_waits];
+  std::atomic<bool> is_wanted_at_exit[most_waits];  ///< by a wait that no destructor cancels
   /// When the program released the lock of each wait, and when the rival's wait for it ended.
   std::atomic<Time> unlocked[most_waits], next[most_waits];
   std::atomic<int> faults;
