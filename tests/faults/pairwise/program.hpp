@@ -438,6 +438,9 @@ class UserProgram {
   /// Returns how long the user code works with code=long. The time differs between the waits.
   [[nodiscard]] static milliseconds long_work(const Wait& wait) {
     if (place.names != "own") return place.is_call && wait.index % 3 == 1 ? 2000ms : 200ms;
+    // The main thread runs on_event inside each unlock(), so these times add up.
+    if (place.many > 1 && place.guard == "handed" && place.hook == "event" && !place.is_async)
+      return 200ms;
     return wait.index % 8 != 0 ? 4000ms : 500ms;
   }
   /// Returns whether code=again starts the wait once more. A single wait repeats for 2.5 s.
