@@ -445,7 +445,9 @@ class UserProgram {
   }
   /// Returns whether code=again starts the wait once more. A single wait repeats for 2.5 s.
   [[nodiscard]] static bool may_begin_again(const Wait& wait) {
-    if (place.many == 1 && !place.is_call) return since(board->begun) < 2500ms && wait.times < 2000;
+    // A blocking wait repeats by recursion, and AddressSanitizer makes the stack frames large.
+    const int most = !place.is_async && place.hook == "done" ? 500 : 2000;
+    if (place.many == 1 && !place.is_call) return since(board->begun) < 2500ms && wait.times < most;
     return wait.times < (place.names == "own" ? 4 : 2);
   }
   /// With code=nested, blocks until it has a second lock, which is free, while it holds the first.
