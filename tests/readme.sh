@@ -72,8 +72,8 @@ git clone -q . "$system/root/redis_lock"
 echo /root/redis_lock >"$system/tmp/folder"
 
 times=()
+paste_block README.md 2  # first, because the demo has no network here to install its packages
 paste_block README.md 1
-paste_block README.md 2
 mkdir "$system/root/report"
 block README.md cpp 3 >"$system/root/report/report.cpp"
 block README.md cmake 1 >"$system/root/report/CMakeLists.txt"
