@@ -1,7 +1,8 @@
 // Many waits that connect at the same time, waits that end while connecting, ASK targets that
-// refuse a connection, and timed calls that get no reply.
+// refuse a connection, timed calls that get no reply, and servers that reply only when nudged.
 
 #include <deque>
+#include <mutex>
 
 #include "faults.hpp"
 #include "integration/async.hpp"
@@ -218,6 +219,97 @@ TEST_F(LazyServer, IsNudgedUntilAllRepliesHaveCome) {
   lock.unlock();
   EXPECT_TRUE(acquired(lock).guard);
   EXPECT_LT(watch.elapsed(), 2900ms) << "not when the time of the BLPOP is over";
+}
+
+/// Servers that need a nudge to run the rest of a request, as Valkey 9.1.0 does if the request has
+/// arrived in two parts. Another holder has the lock, and a stale signal ends each BLPOP. A request
+/// with a probe before its BLPOP gets the lock, which is then free on all servers.
+class SplitRequest : public ::testing::Test {
+ protected:
+  /// Starts a server, and returns its Client. The reply to `command` comes with the tenth nudge,
+  /// and the replies to the commands after it come with the next nudge.
+  [[nodiscard]] Client server_with_late(const std::string& command) {
+    const std::lock_guard guard{mutex_};
+    late_command_ = command;
+    servers_.emplace_back([this](std::string& received) { return answer(received); });
+    return Client{servers_.back().uri("connect_timeout=30s&command_timeout=30s")};
+  }
+
+  void expect_doubling_to_restart() {
+    const std::lock_guard guard{mutex_};
+    ASSERT_GT(nudges_.size(), idle_nudges);
+    const auto late_reply_at = nudges_[idle_nudges - 1];
+    EXPECT_GE(late_reply_at - requested_at_, 1s) << "the delay doubles while no reply arrives";
+    EXPECT_LT(nudges_[idle_nudges] - late_reply_at, 900ms) << "the doubled delay is 1024 ms";
+  }
+
+ private:
+  static constexpr std::size_t idle_nudges = 10;
+
+  [[nodiscard]] static std::string reply_to(const std::string& name, bool is_granted) {
+    if (name == "PING") return "+PONG\r\n";
+    if (name == "BLPOP") return encode({"signal", "1"});
+    if (name == "SET") return is_granted ? "+OK\r\n" : "$-1\r\n";
+    if (name == "GET") return is_granted ? "$-1\r\n" : bulk("other");
+    if (name == "PTTL") return is_granted ? ":-1\r\n" : ":60000\r\n";
+    return ":1\r\n";  // a script
+  }
+
+  [[nodiscard]] std::string on_nudge() {
+    nudges_.push_back(steady_clock::now());
+    if (nudges_.size() < idle_nudges) return {};
+    return std::exchange(nudges_.size() == idle_nudges ? late_reply_ : further_replies_, {});
+  }
+
+  [[nodiscard]] std::string answer(std::string& received) {
+    const std::lock_guard guard{mutex_};
+    std::string replies;
+    for (; received.starts_with("\r\n"); received.erase(0, 2)) {
+      if (!further_replies_.empty()) replies += on_nudge();
+    }
+    bool follows_script = false, is_granted = false;
+    while (const auto command = take_command(received)) {
+      const auto& name = command->front();
+      is_granted = is_granted || (name == "BLPOP" && follows_script);
+      follows_script = name.starts_with("EVAL");
+      if (is_granted && name == late_command_) {
+        requested_at_ = steady_clock::now();
+        late_reply_ = reply_to(name, true);
+      } else {
+        (is_granted && !late_reply_.empty() ? further_replies_ : replies) +=
+            reply_to(name, is_granted || nudges_.size() >= idle_nudges);
+      }
+    }
+    return replies;
+  }
+
+  std::mutex mutex_;  // guards all below
+  std::string late_command_, late_reply_, further_replies_;
+  steady_clock::time_point requested_at_;
+  std::vector<steady_clock::time_point> nudges_;
+  std::deque<FakeServer> servers_;
+};
+
+TEST_F(SplitRequest, IsNudgedSoonAfterALongBlockingWait) {
+  Lock lock{server_with_late("BLPOP"), "name", leased_for(60s)};
+  EXPECT_TRUE(lock.try_lock_for(1min));
+  expect_doubling_to_restart();
+}
+
+TEST_F(SplitRequest, IsNudgedSoonAfterALongAsynchronousWait) {
+  Lock lock{server_with_late("BLPOP"), "name", leased_for(60s)};
+  EXPECT_TRUE(acquired(lock).guard);
+  expect_doubling_to_restart();
+}
+
+/// A QuorumLock knows which reply is that of its probe, so its doubling begins only with the reply
+/// to the BLPOP.
+TEST_F(SplitRequest, IsNudgedSoonAfterALateSetOfAQuorumLock) {
+  const std::vector nodes{server_with_late("SET"), server_with_late("SET"),
+                          server_with_late("SET")};
+  QuorumLock lock{nodes, "name", leased_for(60s)};
+  EXPECT_TRUE(lock.try_lock_for(1min));
+  expect_doubling_to_restart();
 }
 
 TEST(LocksInSeveralSlots, GuardNoWriteTogether) {
