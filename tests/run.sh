@@ -39,7 +39,6 @@ tool_packages=(
   lintian   # checks the Debian packages
   meson     # for the test of a Meson project
   spin tcc  # check the models of the protocol; tcc compiles SPIN's checkers quickly
-  libssl-dev openssl  # TLS, in the preset clang
   valgrind  # counts instructions, and checks the use of memory
 )
 

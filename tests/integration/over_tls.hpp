@@ -29,6 +29,11 @@ class OverTls : public ::testing::Test {
     return endpoint;
   }
   Endpoint endpoint() const { return endpoint_of(server); }
+  Endpoint endpoint_at(std::uint16_t port) const {
+    auto other = endpoint();
+    other.port = port;
+    return other;
+  }
 
   Authority authority{"the authority"};
   const Certificate own = authority.issue("DNS:localhost,IP:127.0.0.1");

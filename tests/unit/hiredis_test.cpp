@@ -46,7 +46,7 @@ TEST(TcpKeepAlive, ClosesASilentConnectionAfterHalfAMinute) {
 class OverHiredis : public ::testing::Test {
  protected:
   [[nodiscard]] Reply received() {
-    return receive(*context, incoming, {Time::clock::now() + patience, true});
+    return receive(*context, nullptr, incoming, {Time::clock::now() + patience, true});
   }
 
   void set_timeout(int option, milliseconds timeout) const {
@@ -157,7 +157,7 @@ TEST_F(Receiving, TakesRepliesThatComeInPiecesOrTogether) {
 TEST_F(Receiving, RefusesAStringWhoseLengthOverflows) {
   sockets.peer_sends("$4294967290\r\nHere it would end, counted in 32 bits.");
   try {
-    EXPECT_EQ(receive(*context, incoming, {Time::clock::now() + 20ms, true}).kind,
+    EXPECT_EQ(receive(*context, nullptr, incoming, {Time::clock::now() + 20ms, true}).kind,
               Reply::Kind::other);
   } catch (const Failure& failure) {
     EXPECT_EQ(failure.code(), errc::protocol_error) << "counted in 64 bits, it exceeds the limit";
@@ -268,7 +268,7 @@ TEST_F(Receiving, TimesOutAtTheDeadlineNotBefore) {
   for (const bool may_wait : {true, false}) {
     const auto deadline = Time::clock::now() + (may_wait ? 20ms : 0ms);
     const auto failure = failure_of_run([&] {
-      return receive(*context, incoming, {deadline, may_wait});
+      return receive(*context, nullptr, incoming, {deadline, may_wait});
     });
     EXPECT_GE(Time::clock::now(), deadline);
     EXPECT_EQ(failure.code(), errc::timed_out);
@@ -282,7 +282,7 @@ TEST_F(Receiving, TimesOutAfterAPauseIfTheServerTricklesBytes) {
   const auto failure = failure_of_run([&] {
     return eventually([&] {
       sockets.peer_sends("+");
-      read_more(*context, wait);
+      read_more(*context, nullptr, wait);
       return false;
     });
   });
@@ -299,9 +299,9 @@ TEST_F(Receiving, DoesNotMistakeAnEarlierAbortByTheMonitorForAPause) {
   } monitor;
   ReplyWait wait{never, true, 1s};
   wait.monitored_wait = &monitor;
-  wait.on_timer(*context, Time{1s});
+  wait.on_timer(*context, nullptr, Time{1s});
   monitor.until = Time{2s};
-  EXPECT_THROW(wait.on_timer(*context, Time{4s}), Failure);
+  EXPECT_THROW(wait.on_timer(*context, nullptr, Time{4s}), Failure);
 }
 
 // A batch of renewals gets no extra time after a pause, so one step must read all of its replies.
@@ -332,7 +332,8 @@ TEST(GraceAfterAPause, IsAsLongAsTheDelayAndIsGivenOnceForEachTimeout) {
 TEST_F(Receiving, ReportsTheTimeoutOfTheSocket) {
   set_timeout(SO_RCVTIMEO, 10ms);
   const auto deadline = Time::clock::now() + patience;
-  const auto failure = failure_of_run([&] { return receive(*context, incoming, {deadline}); });
+  const auto failure =
+      failure_of_run([&] { return receive(*context, nullptr, incoming, {deadline}); });
   EXPECT_EQ(failure.code(), errc::timed_out);
   EXPECT_TRUE(failure.is_transient());
 }
