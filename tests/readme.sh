@@ -2,6 +2,7 @@
 # Pastes the README's commands and its program on a bare Debian 12, as a new user does, and prints how long each takes:
 #   tests/readme.sh            all but tests/run.sh
 #   tests/readme.sh --tests    with tests/run.sh, which takes several minutes more
+#   tests/readme.sh --tls      only the commands under "TLS" in docs/install.md, which otherwise come first
 # Then it installs the command as docs/install.md says. Finally it replaces all that by the packages of
 # cmake/packaging/README.md, and runs the program and the command again.
 # As root. It tests what is committed. The system is made by debootstrap from the mirror that this machine's apt uses.
@@ -10,20 +11,21 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source tests/support/common.sh
 source tests/support/unpack_debian.sh
-system=$PWD/build/readme
+systems=$PWD/build/readme
+system=$systems/current
 
 # The system is in memory, and its processes, mounts and network are in namespaces of their own. So nothing outlives
 # this script, however it ends, and redis://localhost is the server of that system, not one of this machine.
 if [[ ${1-} != --unshared ]]; then
-  install_missing debootstrap iproute2 git
-  mkdir -p "$system"
+  install_missing debootstrap iproute2 git openssl redis-server
+  mkdir -p "$systems"
   exec 9</proc/self/ns/net
   setpriv --pdeathsig KILL unshare --mount --net --pid --fork --kill-child --mount-proc "$0" --unshared "$@" &
   wait $!
   exit
 fi
-with_tests=${2-}
-mount -t tmpfs -o mode=755 readme "$system"
+option=${2-}
+mount -t tmpfs -o mode=755 readme "$systems"
 ip link set lo up
 online=(nsenter --net=/proc/self/fd/9)
 
@@ -38,8 +40,8 @@ block() {
   }
 }
 
-# paste <command>: runs the command in the directory that the previous one ended in, answers prompts
-# with "y", and records the duration.
+# paste <command>: runs the command in the directory and with the variables that the previous one left,
+# answers prompts with "y", and records the duration.
 paste() {
   local network=() from=$EPOCHREALTIME
   case $1 in
@@ -48,7 +50,7 @@ paste() {
   heading "$1"
   "${network[@]}" env -i HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     ${http_proxy:+http_proxy="$http_proxy"} chroot "$system" \
-    bash -ec 'cd "$(cat /tmp/folder)"; eval "$1"; pwd >/tmp/folder' - "$1" < <(yes) 2>&1 | tee "$system/tmp/said"
+    bash -ec 'source /tmp/variables; cd "$PWD"; eval "$1"; export -p >/tmp/variables' - "$1" < <(yes) 2>&1 | tee "$system/tmp/said"
   times+=("$(awk -v from="$from" -v to="$EPOCHREALTIME" 'BEGIN { printf "%.1f", to - from }') $1")
 }
 
@@ -57,7 +59,7 @@ paste_block() {
   local lines line
   lines=$(block "$1" sh "$2")
   while read -r line; do
-    [[ $line != tests/run.sh* || $with_tests ]] || continue
+    [[ $line != tests/run.sh* || $option == --tests ]] || continue
     paste "$line"
   done <<<"$lines"
 }
@@ -65,13 +67,52 @@ paste_block() {
 # Checks that the last command has run the README's program.
 expect_report() { tail -n 1 "$system/tmp/said" | grep -qx "one process at a time gets here"; }
 
+# Replaces the system by a bare one with a checkout.
+start_afresh() {
+  if [[ -e $system ]]; then
+    umount "$system/proc"
+    rm -r "$system"
+  fi
+  cp -a "$systems/bare" "$system"
+  mount -t proc proc "$system/proc"
+  git clone -q . "$system/root/redis_lock"
+  echo PWD=/root/redis_lock >"$system/tmp/variables"
+}
+
+# Starts the server that the URI in docs/install.md names. Its certificate is among the system's
+# authorities as soon as ca-certificates is installed.
+start_managed_redis() {
+  local certificate=$system/usr/local/share/ca-certificates/redis.crt
+  mkdir -p "${certificate%/*}"
+  echo "127.0.0.1 redis.example" >>"$system/etc/hosts"
+  folder=build logged certificate openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+    -subj /CN=redis.example -addext subjectAltName=DNS:redis.example -out "$certificate" -keyout "$systems/redis.key"
+  redis-server --dir "$systems" --save '' --appendonly yes --appendfsync always --requirepass password \
+    --bind 127.0.0.1 --port 0 --tls-port 6380 --tls-auth-clients no \
+    --tls-cert-file "$certificate" --tls-key-file "$systems/redis.key" >build/managed_redis.log &
+}
+
+print_times() {
+  heading "Seconds for each, and since the start"
+  printf '%s\n' "${times[@]}" | awk '{ sum += $1; seconds = $1; $1 = ""; printf "%7.1f %7.1f %s\n", seconds, sum, $0 }'
+}
+
 heading "A bare Debian 12"
-folder=build make_system bookworm "$system" "${online[@]}"  # apt uses this machine's network, so no service may start
-mount -t proc proc "$system/proc"
-git clone -q . "$system/root/redis_lock"
-echo /root/redis_lock >"$system/tmp/folder"
+folder=build make_system bookworm "$systems/bare" "${online[@]}"  # apt uses this machine's network, so no service may start
 
 times=()
+start_afresh
+start_managed_redis
+block README.md cpp 3 | sed 's|"redis://localhost"|redis_lock::Endpoint::from_env()|' >"$system/root/redis_lock/report.cpp"
+paste_block docs/install.md 6
+for name in rebuild-index nightly-report; do
+  grep -rq "^lock:$name" "$systems"/appendonly* || { echo "$name was not locked over TLS" >&2; exit 1; }
+done
+print_times
+[[ $option != --tls ]] || exit 0
+
+times=()
+start_afresh
 paste_block README.md 2  # first, because the demo has no network here to install its packages
 paste_block README.md 1
 mkdir "$system/root/report"
@@ -97,5 +138,4 @@ paste_block README.md 4
 expect_report
 paste "redis-lock run nightly-report -- echo 'run by redis-lock'"
 
-heading "Seconds for each, and since the start"
-printf '%s\n' "${times[@]}" | awk '{ sum += $1; seconds = $1; $1 = ""; printf "%7.1f %7.1f %s\n", seconds, sum, $0 }'
+print_times

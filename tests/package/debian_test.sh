@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Builds the packages with cpack, looks at them, unpacks libredis-lock-dev and uses it as its users do: through
 # CMake and through pkg-config.
-#   debian_test.sh <build directory> <directory to work in> <C++ compiler> <lintian>
+#   debian_test.sh <build directory> <directory to work in> <C++ compiler> <lintian> <1 if the build has TLS, or 0>
 set -euo pipefail
 source "$(dirname "$0")/checks.sh"
 
-build=$1 work=$2 compiler=$3 lintian=$4
+build=$1 work=$2 compiler=$3 lintian=$4 has_tls=$5
 here=$(cd "$(dirname "$0")" && pwd)
 root=$work/root
 
@@ -52,6 +52,7 @@ expect_field "$dev" Maintainer "$DEBFULLNAME <$DEBEMAIL>"
 expect_field "$dev" Version "$version-1"  # the version of vcpkg.json is that of version.hpp
 dpkg --compare-versions "$version-1" ge 0.9 || fail "the package does not satisfy a dependency on 0.9 or later"
 expect_field "$dev" Depends "libhiredis-dev (>= 0.14)"
+((!has_tls)) || expect_field "$dev" Recommends libssl-dev
 dpkg-deb -x "$dev" "$root"
 expect_files "$root/usr" include/redis_lock/{redis_lock,detail/client/client_state}.hpp share/pkgconfig/redis_lock.pc \
   share/cmake/redis_lock/redis_lock-config.cmake share/doc/libredis-lock-dev/{copyright,changelog.gz,changelog.Debian.gz}
@@ -64,6 +65,7 @@ if grep -q 'CPACK_COMPONENTS_ALL ".*command' "$build/CPackConfig.cmake"; then
   [[ ${#packages[@]} == 1 && -f ${packages[0]} ]] || fail "not one package redis-lock: ${packages[*]}"
   expect_field "${packages[0]}" Section admin
   dpkg-deb -f "${packages[0]}" Depends | grep 'libhiredis' || fail "redis-lock does not depend on libhiredis"
+  ((!has_tls)) || dpkg-deb -f "${packages[0]}" Depends | grep 'libssl' || fail "redis-lock does not depend on libssl"
   dpkg-deb -x "${packages[0]}" "$work/command"
   expect_files "$work/command/usr" bin/redis-lock share/man/man1/redis-lock.1.gz \
     share/{bash-completion/completions/redis-lock,zsh/vendor-completions/_redis-lock,fish/vendor_completions.d/redis-lock.fish} \
@@ -104,8 +106,13 @@ for standard in 17 20; do
   "$compiler" -std=c++$standard "${flags[@]}" "$here/compiled/main.cpp" "$work/other.o" "${libraries[@]}" -o "$work/by_pkg_config"
   "$work/by_pkg_config"
 done
-"$compiler" -shared "$work/other.o" "${libraries[@]}" -o "$work/shared.so"
-! nm -D --defined-only "$work/shared.so" | grep ' _Z[A-Z]*10redis_lock' || fail "a shared library exports the functions of redis_lock"
+names=(redis_lock_compiled)
+((!has_tls)) || names+=(redis_lock_compiled_tls)
+for name in "${names[@]}"; do
+  eval "linked=($(pkg-config --libs "$name"))"
+  "$compiler" -shared -Wl,--no-undefined "$work/other.o" "${linked[@]}" -o "$work/shared.so"
+  ! nm -D --defined-only "$work/shared.so" | grep ' _Z[A-Z]*10redis_lock' || fail "a shared library exports the functions of $name"
+done
 if [[ ${REDIS_LOCK_LONG-} ]]; then
   "$compiler" -std=c++17 "${flags[@]}" "$here/main.cpp" "$work/by_cmake/one_folder/libredis_lock_compiled.a" "${libraries[@]}" -o "$work/by_pkg_config"
   expect_consumer "$work/by_pkg_config"

@@ -30,3 +30,14 @@ for prefix in homebrew usr usr/local; do
   env -i PATH="$work/tools" HOMEBREW_PREFIX="$work/homebrew" EXPECTED="$work/$prefix" \
     "$work/examples/quickstart.sh" || fail "does not use the hiredis in $prefix"
 done
+
+# A URI with TLS needs OpenSSL, which the rewritten script does not find. Stand-ins record the installation.
+printf '#!/bin/sh\necho 0\n' >"$work/tools/id"
+printf '#!/bin/sh\necho "$*" >>"%s"\n' "$work/installed" >"$work/tools/apt-get"
+printf '#!/bin/sh\n' | tee "$work/tools/cmake" >"$work/build/quickstart/examples/quickstart"
+chmod +x "$work/tools/id" "$work/tools/apt-get"
+ln -s "$(type -P env)" "$work/tools/env"
+env -i PATH="$work/tools" REDIS_URL=redis://redis.example "$work/examples/quickstart.sh"
+[[ ! -e $work/installed ]] || fail "installs packages for a URI without TLS: $(<"$work/installed")"
+env -i PATH="$work/tools" REDIS_URL=rediss://redis.example "$work/examples/quickstart.sh"
+expect_words "$(<"$work/installed")" "libssl-dev"

@@ -3,6 +3,10 @@
 vcpkg_check_linkage(ONLY_STATIC_LIBRARY)  # the library that pkg-config names
 get_filename_component(SOURCE_PATH "${CURRENT_PORT_DIR}/../../../.." ABSOLUTE)
 
+# Without the feature, the package must not depend on whether some OpenSSL happens to be installed.
+vcpkg_check_features(OUT_FEATURE_OPTIONS feature_options
+  INVERTED_FEATURES tls CMAKE_DISABLE_FIND_PACKAGE_OpenSSL)
+
 vcpkg_cmake_configure(
   SOURCE_PATH "${SOURCE_PATH}"
   OPTIONS
@@ -10,6 +14,7 @@ vcpkg_cmake_configure(
     -DREDIS_LOCK_BUILD_EXAMPLES=OFF
     -DREDIS_LOCK_BUILD_COMMAND=OFF
     -DREDIS_LOCK_INSTALL=ON
+    ${feature_options}
 )
 vcpkg_cmake_install()
 
