@@ -4,6 +4,7 @@
 #include <cstdlib>
 #include <stdexcept>
 #include <string>
+#include <vector>
 
 #include "socket.hpp"
 
@@ -12,6 +13,21 @@ namespace redis_lock_test {
 /// A certificate with its key, in PEM files.
 struct Certificate {
   std::string cert_file, key_file;
+};
+
+/// The files of servers that speak TLS, to their clients and to each other.
+struct ServerTls {
+  std::string ca_file;
+  Certificate certificate;
+
+  /// Returns the arguments for redis-server, except the port. Clients need no certificate.
+  [[nodiscard]] std::vector<std::string> arguments() const {
+    return {"--tls-cert-file",    certificate.cert_file,
+            "--tls-key-file",     certificate.key_file,
+            "--tls-ca-cert-file", ca_file,
+            "--tls-auth-clients", "no",
+            "--tls-replication",  "yes"};
+  }
 };
 
 /// Issues certificates with the program openssl, in a folder that the destructor removes.
@@ -35,6 +51,9 @@ class Authority {
         ".crt -days " + (validity.count() < 0 ? "0" : "1"));
     return {folder() + '/' + file + ".crt", folder() + '/' + file + ".key"};
   }
+
+  /// Issues a certificate for servers at 127.0.0.1. The Authority must outlive those servers.
+  [[nodiscard]] ServerTls issue_for_servers() { return {ca_file(), issue("IP:127.0.0.1")}; }
 
   /// Returns a file with the certificate's key, encrypted with a pass phrase.
   [[nodiscard]] std::string lock_up(const Certificate& certificate) const {

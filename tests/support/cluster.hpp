@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <optional>
 #include <stdexcept>
 #include <string>
 #include <utility>
@@ -19,7 +20,9 @@ class ClusterFleet final : public Members {
   static constexpr int slot_count = 16384;
   static constexpr auto node_timeout = 1000ms;
 
-  explicit ClusterFleet(std::string password = {}) : Members(std::move(password)) {
+  /// With `tls`, the members accept only TLS, and a URI needs the parameter `ca_file`.
+  explicit ClusterFleet(std::string password = {}, std::optional<ServerTls> tls = {})
+      : Members(std::move(password), std::move(tls)) {
     while (size() < 2 * master_count) members_.push_back(new_node());
     introduce();
     await_stability();
@@ -28,7 +31,7 @@ class ClusterFleet final : public Members {
   /// redis+cluster://… with all members, or those in this order.
   [[nodiscard]] std::string uri(const std::string& parameters = {},
                                 const std::vector<Index>& members = {0, 1, 2, 3, 4, 5}) const {
-    std::string uri = "redis+cluster://";
+    std::string uri = tls_ ? "rediss+cluster://" : "redis+cluster://";
     if (!password_.empty()) uri += ":" + password_ + "@";
     std::string separator;
     for (const auto member : members)

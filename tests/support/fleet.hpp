@@ -13,6 +13,7 @@
 #include <utility>
 #include <vector>
 
+#include "certificates.hpp"
 #include "eventually.hpp"
 #include "redis.hpp"
 #include "redis_server.hpp"
@@ -30,14 +31,14 @@ inline void PrintTo(Harm harm, std::ostream* stream) {
 }
 
 /// A server of a fleet, which a test may kill or freeze. `Server` is a ServerProcess with
-/// endpoint() and restart().
+/// without_tls() and restart().
 template <class Server>
 class FleetServer {
  public:
   /// Returns the test's own client, for one thread at a time. Do not use it on a frozen server.
   [[nodiscard]] Redis& redis() { return *redis_; }
   /// Returns a new client of this server.
-  [[nodiscard]] Redis client() const { return Redis{server_->endpoint()}; }
+  [[nodiscard]] Redis client() const { return Redis{server_->without_tls()}; }
 
   [[nodiscard]] bool is_running() const { return state_ == State::running; }
   void kill() {
@@ -62,7 +63,7 @@ class FleetServer {
   template <class... Arguments>
   void start(Arguments&&... arguments) {
     server_ = std::make_unique<Server>(std::forward<Arguments>(arguments)...);
-    redis_.emplace(server_->endpoint());
+    redis_.emplace(server_->without_tls());
   }
   [[nodiscard]] const Server& server() const { return *server_; }
 
@@ -78,13 +79,24 @@ class FleetServer {
 /// it again. If the system has Unix sockets, the test's own client uses one.
 class Member : public FleetServer<RedisServer> {
  public:
-  explicit Member(const std::string& password, std::vector<std::string> arguments = {}) {
+  /// With `tls`, the port accepts only TLS.
+  explicit Member(const std::string& password, std::vector<std::string> arguments = {},
+                  const std::optional<ServerTls>& tls = {}) {
     // Replication without the pauses that spare a server with much data.
     arguments.insert(arguments.end(), {"--repl-diskless-sync", "yes", "--repl-diskless-sync-delay",
                                        "0", "--repl-ping-replica-period", "1"});
     if (!password.empty())
       arguments.insert(arguments.end(), {"--requirepass", password, "--masterauth", password});
-    start(any_transport, std::move(arguments), password, port_);
+    if (tls) {
+      const auto files = tls->arguments();
+      const auto port = std::to_string(port_);
+      arguments.insert(arguments.end(), files.begin(), files.end());
+      // From Redis 7.2 on, a cluster reports its plain ports to the test's own client. Announcing
+      // the port of TLS as the plain one lets that client identify the members.
+      arguments.insert(arguments.end(), {"--bind", host_, "--tls-port", port, "--tls-cluster",
+                                         "yes", "--cluster-announce-port", port});
+    }
+    start(any_transport, std::move(arguments), password, tls ? std::uint16_t{0} : port_);
   }
 
   [[nodiscard]] const std::string& host() const { return host_; }
@@ -210,12 +222,14 @@ class Members {
   }
 
  protected:
-  explicit Members(std::string password) : password_(std::move(password)) {}
+  explicit Members(std::string password, std::optional<ServerTls> tls = {})
+      : password_(std::move(password)), tls_(std::move(tls)) {}
   ~Members() = default;
 
   /// Starts a member at a new address.
   [[nodiscard]] std::unique_ptr<Member> new_member(const std::vector<std::string>& arguments) {
-    return despite_taken_ports([&] { return std::make_unique<Member>(password_, arguments); });
+    return despite_taken_ports(
+        [&] { return std::make_unique<Member>(password_, arguments, tls_); });
   }
   /// Returns the running members that meet the condition.
   template <class Condition>
@@ -237,6 +251,7 @@ class Members {
   [[nodiscard]] virtual std::string unrest() = 0;
 
   const std::string password_;
+  const std::optional<ServerTls> tls_;  // empty if the members use plain TCP
   std::vector<std::unique_ptr<Member>> members_;
 };
 

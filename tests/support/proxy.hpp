@@ -4,8 +4,10 @@
 #include <cctype>
 #include <chrono>
 #include <deque>
+#include <functional>
 #include <list>
 #include <map>
+#include <memory>
 #include <mutex>
 #include <optional>
 #include <string>
@@ -27,6 +29,19 @@ enum class Fault {
   cut_reply              ///< it runs; half of the reply comes, then the connection is closed
 };
 
+/// The server's side of one encrypted connection, without I/O. proxy_tls.hpp implements it, so that
+/// only the tests of TLS need OpenSSL.
+class Encryption {
+ public:
+  virtual ~Encryption() = default;
+
+  /// Decrypts `received`, and appends the result to `plain`. Returns the bytes with which the
+  /// handshake continues, which may be empty. Returns nothing if the connection must be closed.
+  [[nodiscard]] virtual std::optional<std::string> decrypt(const std::string& received,
+                                                           std::string& plain) = 0;
+  [[nodiscard]] virtual std::string encrypt(const std::string& plain) = 0;
+};
+
 /// A relay between a client and a real server, which breaks what a test wants broken. Commands and
 /// replies are matched in order, so that a fault meets one command of a pipeline and no other.
 /// All members may be called from any thread.
@@ -40,6 +55,13 @@ class Proxy : public Service {
     start([this] { run(); });
   }
   ~Proxy() { stop(); }
+
+  /// Makes the proxy accept only TLS, with an Encryption from `make` for each connection. The
+  /// server still gets plain commands. Call this function before other threads use the proxy.
+  void terminate_tls(const std::function<std::unique_ptr<Encryption>()>& make) {
+    endpoint_.tls.emplace();
+    set(make_encryption_, make);
+  }
 
   /// Injects `fault` into `times` commands with this upper-case name, after letting `spared` of
   /// them pass. An empty name matches every command.
@@ -173,6 +195,7 @@ class Proxy : public Service {
   };
   struct Link {
     Socket client, server;
+    std::unique_ptr<Encryption> encryption;    ///< null if the client uses no TLS
     std::string requests, to_server, replies;  ///< unread, unsent, unread
     std::deque<Late> to_client;
     std::deque<Pending> pending;
@@ -253,6 +276,7 @@ class Proxy : public Service {
       auto& link = links_.emplace_back();
       link.client = std::move(client);
       link.server = std::move(server);
+      if (make_encryption_) link.encryption = make_encryption_();
     }
   }
 
@@ -261,7 +285,7 @@ class Proxy : public Service {
       link.held = false;
       link.held_until = Clock::time_point::max();
     }
-    if (!link.gone && !receive(link.client, link.requests)) {
+    if (!link.gone && !receive_requests(link)) {
       link.gone = link.held || !link.to_server.empty();  // it may have been delivered just now
       link.lost = !link.gone;
       if (link.lost) return;
@@ -281,6 +305,19 @@ class Proxy : public Service {
       link.to_client.pop_front();
     }
     if (!server_open && !link.stalled) link.closing = true;
+  }
+
+  /// Reads all available requests. Returns false if the client has disconnected.
+  bool receive_requests(Link& link) const {
+    if (!link.encryption) return receive(link.client, link.requests);
+    std::string received;
+    const bool is_open = receive(link.client, received);
+    if (received.empty()) return is_open;
+    auto handshake = link.encryption->decrypt(received, link.requests);
+    if (!handshake) return false;
+    if (!handshake->empty() && !link.stalled)
+      link.to_client.push_back({Clock::now() + delay_, std::move(*handshake)});
+    return is_open;
   }
 
   void forward_requests(Link& link) {
@@ -346,6 +383,7 @@ class Proxy : public Service {
       const auto fault = pending.fault;
       link.pending.pop_front();
       if (fault == Fault::lose_reply_and_stall) link.stalled = true;
+      if (link.encryption) reply = link.encryption->encrypt(reply);
       if (fault == Fault::cut_reply) reply.resize(reply.size() / 2);
       if (fault == Fault::lose_reply || fault == Fault::cut_reply) link.closing = true;
       if (!link.stalled && fault != Fault::lose_reply) {
@@ -377,6 +415,7 @@ class Proxy : public Service {
 
   mutable std::mutex mutex_;  // guards all below
   redis_lock::Endpoint server_;
+  std::function<std::unique_ptr<Encryption>()> make_encryption_;  // null without TLS
   std::list<Link> links_;
   std::deque<PlannedFault> faults_;
   std::map<std::string, int> seen_;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <fstream>
 #include <memory>
+#include <optional>
 #include <sstream>
 #include <stdexcept>
 #include <string>
@@ -32,6 +33,7 @@ struct SentinelSettings {
   std::string host = "127.0.0.1";
   std::uint16_t port = lasting_port();
   std::chrono::milliseconds down_after = sentinel_down_after;
+  std::optional<ServerTls> tls{};  ///< If set, the sentinel and its servers speak only TLS.
 };
 
 /// The process of a Redis Sentinel that watches over a master.
@@ -48,14 +50,21 @@ class SentinelServer : public ServerProcess {
       return line.str();
     };
     std::ofstream file{configuration_};
-    file << "port " << endpoint_.port << "\nbind " << endpoint_.host << "\nsentinel announce-ip "
-         << endpoint_.host << "\ndir " << folder_.path() << "\nlogfile " << log_
+    file << "port " << (settings.tls ? 0 : endpoint_.port) << "\nbind " << endpoint_.host
+         << "\nsentinel announce-ip " << endpoint_.host << "\ndir " << folder_.path()
+         << "\nlogfile " << log_
          << about_master("monitor",
                          settings.master_host + ' ' + std::to_string(settings.master_port) + " 2")
          << about_master("down-after-milliseconds", settings.down_after.count())
          << about_master("failover-timeout", 2000) << about_master("parallel-syncs", 2);
     if (!passwords.servers.empty()) file << about_master("auth-pass", passwords.servers);
     if (!passwords.sentinels.empty()) file << "\nrequirepass " << passwords.sentinels;
+    if (settings.tls) {
+      endpoint_.tls.emplace().ca_file = settings.tls->ca_file;
+      file << "\ntls-port " << endpoint_.port << "\nunixsocket " << without_tls().unix_socket;
+      const auto files = settings.tls->arguments();
+      arguments_.insert(arguments_.end(), files.begin(), files.end());
+    }
     file << std::endl;
     restart();
   }
@@ -63,13 +72,20 @@ class SentinelServer : public ServerProcess {
 
   [[nodiscard]] const redis_lock::Endpoint& endpoint() const { return endpoint_; }
 
+  /// Returns the endpoint for the test's own client, which has no TLS.
+  [[nodiscard]] redis_lock::Endpoint without_tls() const {
+    auto endpoint = endpoint_;
+    if (std::exchange(endpoint.tls, std::nullopt))
+      endpoint.unix_socket = folder_.path() + "/socket";
+    return endpoint;
+  }
+
   void restart() {
-    start({configuration_, "--sentinel"}, log_,
-          [this] { return Redis{endpoint_}.string("PING") == "PONG"; });
+    start(arguments_, log_, [this] { return Redis{without_tls()}.string("PING") == "PONG"; });
     // Shortens the default periods of several seconds. If the server lacks this command, the tests
     // are only slower. A broken link is reconnected after a ping-period, which must be shorter than
     // down-after. A sentinel that was frozen stays passive for a tilt-period.
-    (void)Redis{endpoint_}.try_say(
+    (void)Redis{without_tls()}.try_say(
         "SENTINEL DEBUG INFO-PERIOD 500 PING-PERIOD 400 ASK-PERIOD 200 PUBLISH-PERIOD 200 "
         "TILT-PERIOD 500");
   }
@@ -78,6 +94,7 @@ class SentinelServer : public ServerProcess {
   TemporaryFolder folder_;
   const std::string configuration_ = folder_.path() + "/sentinel.conf",
                     log_ = folder_.path() + "/log";
+  std::vector<std::string> arguments_{configuration_, "--sentinel"};
   redis_lock::Endpoint endpoint_;
 };
 
@@ -121,8 +138,9 @@ class SentinelProcess : public FleetServer<SentinelServer> {
 /// constructor returns.
 class SentinelFleet final : public Members {
  public:
-  explicit SentinelFleet(FleetPasswords passwords = {})
-      : Members(passwords.servers), passwords_(std::move(passwords)) {
+  /// With `tls`, servers and sentinels accept only TLS, and a URI needs the parameter `ca_file`.
+  explicit SentinelFleet(FleetPasswords passwords = {}, std::optional<ServerTls> tls = {})
+      : Members(passwords.servers, std::move(tls)), passwords_(std::move(passwords)) {
     members_.push_back(new_member({}));
     auto& first = *members_.front();
     while (size() < 3) members_.push_back(new_replica_of(first));
@@ -130,8 +148,9 @@ class SentinelFleet final : public Members {
     require_soon("replicas", [&] { return first.online_replicas() == 2 ? "" : "not connected"; });
     while (sentinels_.size() < 3)
       sentinels_.push_back(despite_taken_ports([&] {
-        return std::make_unique<SentinelProcess>(
-            SentinelSettings{first.host(), first.port(), passwords_});
+        SentinelSettings settings{first.host(), first.port(), passwords_};
+        settings.tls = tls_;
+        return std::make_unique<SentinelProcess>(settings);
       }));
     await_stability();
   }
@@ -152,7 +171,8 @@ class SentinelFleet final : public Members {
     const auto user = passwords_.servers.empty() ? "" : ':' + passwords_.servers + '@';
     auto query = passwords_.sentinels.empty() ? "" : "?sentinel_password=" + passwords_.sentinels;
     if (!parameters.empty()) query += (query.empty() ? '?' : '&') + parameters;
-    return "redis+sentinel://" + user + addresses + '/' + sentinel_master_name + query;
+    const auto* const scheme = tls_ ? "rediss+sentinel://" : "redis+sentinel://";
+    return scheme + user + addresses + '/' + sentinel_master_name + query;
   }
 
   [[nodiscard]] SentinelProcess& sentinel(Index index) { return *sentinels_.at(index); }
