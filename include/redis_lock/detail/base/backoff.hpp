@@ -43,7 +43,7 @@ class Backoff {
 /// How far one attempt of an operation got before it failed.
 enum class Progress {
   none,           // no result: an unconfirmed grant counts as none
-  got_reply,      // a waiter learnt that the lock is held, so the server is reachable
+  got_reply,      // the server is reachable: for example, a waiter learnt that the lock is held
   completed_wait  // a wait ended normally, by a signal or by its timeout
 };
 
