@@ -8,6 +8,8 @@
 
 #include <redis_lock/redis_lock.hpp>
 
+#include "support/no_lock_analysis.hpp"
+
 int main(int argc, char** argv) try {
   if (argc != 2) return 1;
   static std::unique_ptr<redis_lock::Lock> lock;
