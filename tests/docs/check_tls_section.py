@@ -35,7 +35,7 @@ def first_block(page: str, heading: str, language: str) -> str:
 def paste(commands: str, folder: Path, cmake: str, build: str) -> None:
     """Runs the commands in `folder`, whose subfolder "prefix" stands in for /usr/local."""
     prefix = folder / "prefix"
-    install = shlex.join([cmake, "--install", build, "--prefix", str(prefix)])
+    install = shlex.join(["command", cmake, "--install", build, "--prefix", str(prefix)])
     stand_ins = ("apt-get() { :; }\n"
                  f'cmake() {{ [[ $1 != --install ]] || {install} "${{@:3}}" >/dev/null; }}\n')
     # `set -e` ignores a failure before &&.
