@@ -1,5 +1,7 @@
 // No process of a job works past its lease, whatever redis-lock is doing when the renewals end.
 
+#include <sys/stat.h>
+
 #include <tuple>
 
 #include "signalled_run.hpp"
@@ -187,6 +189,76 @@ TEST_F(LeasedJob, DoesNotPauseAWrapperThatStopsWithItsChild) {
   stop_supervisor();
   ASSERT_TRUE(gets_stopped(step));
   EXPECT_TRUE(reaches_state(parent_of(step), "sleeping"));
+}
+
+TEST_F(LeasedJob, PausesAWrapperThatHasNoChildYet) {
+  std::filesystem::create_symlink("/bin/sh", file("su"));
+  ASSERT_EQ(::mkfifo(file("login").c_str(), 0600), 0);
+  start_job("trap '' TSTP; exec ./su -c 'echo $$ > pid; read line < login; sh step; true'");
+  const int wrapper = step;
+  stop_supervisor();
+  EXPECT_TRUE(gets_stopped(wrapper));
+  ::kill(supervisor, SIGCONT);
+  EXPECT_EQ(job->exit_code(), 75);
+}
+
+/// A job on a terminal. Its steps have sessions of their own, as under su(1), so that neither
+/// Ctrl+Z nor a signal for the job's process group reaches them.
+class StepsInOtherSessions : public InShell {
+ protected:
+  StepsInOtherSessions() {
+    std::ofstream{file("step")} << "echo $$ > $1; while [ -e step ]; do sleep 0.01; done";
+  }
+  ~StepsInOtherSessions() override {
+    if (group > 0) ::kill(-group, SIGKILL);
+    for (const int step : steps_) {
+      if (is_alive(step)) ::kill(step, SIGKILL);
+    }
+  }
+
+  /// Starts a script as the job, and returns the pid of the step that it calls "first".
+  [[nodiscard]] int start_script(const std::string& script) {
+    std::ofstream{file("job")} << "echo $$ > command; " << script;
+    shell.type("LD_PRELOAD=" REDIS_LOCK_FULL_HOST " " REDIS_LOCK_COMMAND
+               " run --expire 3s job -- sh job\n");
+    const int command = pid_in("command");
+    if (command == 0) throw std::runtime_error("the job has not started");
+    group = ::getpgid(command);
+    return await_step("first");
+  }
+  [[nodiscard]] int await_step(const std::string& step) {
+    return steps_.emplace_back(pid_in(step));
+  }
+
+  int group = 0;
+
+ private:
+  std::vector<int> steps_;
+};
+
+TEST_F(StepsInOtherSessions, DoNotStayPausedIfTheShellKillsTheJob) {
+  const int step = start_script("setsid sh step first; true");
+  shell.type("\x1a");
+  ASSERT_TRUE(gets_stopped(step));
+  shell.type("kill -9 %1\n");
+  std::filesystem::remove(file("step"));
+  EXPECT_TRUE(ends(step));
+}
+
+/// With its option use_pty, sudo stops its own process group when its child is paused. The test
+/// sends that signal, while the guardian is still searching for the second step.
+TEST_F(StepsInOtherSessions, AreAllPausedAlthoughSudoStopsItsProcessGroup) {
+  std::ofstream{file("job.py")} << "import subprocess, threading\n"
+                                   "step = ['setsid', 'sh', 'step', 'second']\n"
+                                   "threading.Thread(target=subprocess.run, args=[step]).start()\n";
+  const int first = start_script("setsid sh step first & /usr/bin/python3 job.py");
+  const int second = await_step("second");
+  const std::ofstream marker{file("slow-listing")};
+  shell.type("\x1a");
+  ASSERT_TRUE(gets_stopped(first));
+  ::kill(-group, SIGSTOP);
+  std::filesystem::remove(file("slow-listing"));
+  EXPECT_TRUE(gets_stopped(second));
 }
 
 /// A script under timeout(1), which Ctrl+Z does not reach, because it has another process group.

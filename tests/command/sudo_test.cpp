@@ -1,12 +1,18 @@
 // An ordinary user's job runs a program as root, which redis-lock can signal only through sudo.
 
+#include <tuple>
+
 #include "command.hpp"
 
 namespace redis_lock_test {
 namespace {
 
-/// The parameter is the `hidepid` of /proc. With 2, /proc hides sudo and its program from the user.
-class UnderSudo : public CommandTest, public ::testing::WithParamInterface<int> {
+enum class SudoVersion { installed, old };
+
+/// The first parameter is the `hidepid` of /proc. With 2, /proc hides sudo and its program from the
+/// user. The old sudo is the stand-in old_sudo.cpp.
+class UnderSudo : public CommandTest,
+                  public ::testing::WithParamInterface<std::tuple<int, SudoVersion>> {
  protected:
   void SetUp() override {
     auto probe = in_namespaces("true");
@@ -15,20 +21,36 @@ class UnderSudo : public CommandTest, public ::testing::WithParamInterface<int> 
     std::ofstream{file("rules")} << "Defaults !fqdn, !syslog\nnobody ALL=(root) NOPASSWD: ALL\n";
   }
 
-  /// Runs the script `program` under sudo, and deletes the lock's key. Returns the exit status of
-  /// redis-lock. The rule for sudo exists only in a private mount.
-  [[nodiscard]] int status_after_loss(const std::string& grace, const std::string& program) {
-    std::ofstream{file("program")} << program;
+  /// Runs `script` under sudo, with the pid of redis-lock in the variable `supervisor`. The rule for
+  /// sudo and the set-user-ID stand-in exist only in private mounts.
+  void start_under_sudo(const std::string& grace, const std::string& script) {
+    const auto [hidepid, version] = GetParam();
+    std::ofstream{file("program")} << "read supervisor < pid; " << script;
+    std::string setup = "mount -t proc -o hidepid=" + std::to_string(hidepid) +
+                        " proc /proc; hostname localhost; chmod 755 . redis-lock; chmod 440 rules; "
+                        "mount --bind rules /etc/sudoers; ";
+    if (version == SudoVersion::old) {
+      setup +=
+          "mkdir bin; mount -t tmpfs bin bin; PATH=$PWD/bin:$PATH; "
+          "install -m 4755 '" REDIS_LOCK_OLD_SUDO "' bin/sudo; ";
+    }
     namespaces_.emplace(
-        in_namespaces("mount -t proc -o hidepid=" + std::to_string(GetParam()) +
-                      " proc /proc; hostname localhost; chmod 755 . redis-lock; chmod 440 rules; "
-                      "mount --bind rules /etc/sudoers; "
+        in_namespaces(setup +
+                      "sh -c 'echo $$ > pid; exec \"$@\"' sh "
                       "setpriv --reuid 65534 --regid 65534 --clear-groups ./redis-lock run --uri " +
                       public_server_.uri() + " --expire 3s --grace " + grace + ' ' + name +
                       " -- sudo sh program || echo $? > new; mv new status; exec sleep 60"));
+  }
+  /// Waits for redis-lock to fail, and returns its exit status.
+  [[nodiscard]] int final_status() const {
+    return exists("status") ? std::stoi(content_of(file("status"))) : -1;
+  }
+  /// Runs `script` under sudo, and deletes the lock's key. Returns the exit status of redis-lock.
+  [[nodiscard]] int status_after_loss(const std::string& grace, const std::string& script) {
+    start_under_sudo(grace, script);
     EXPECT_TRUE(exists("ready")) << err();
     Redis{public_server_.uri()}.command("DEL", key);
-    return exists("status") ? std::stoi(content_of(file("status"))) : -1;
+    return final_status();
   }
 
  private:
@@ -43,7 +65,26 @@ class UnderSudo : public CommandTest, public ::testing::WithParamInterface<int> 
   const RedisServer public_server_{Transport::tcp};
   std::optional<Child> namespaces_;
 };
-INSTANTIATE_TEST_SUITE_P(, UnderSudo, ::testing::Values(0, 2));
+
+std::string name_of_sudo(const ::testing::TestParamInfo<UnderSudo::ParamType>& test) {
+  const auto [hidepid, version] = test.param;
+  return (version == SudoVersion::old ? "old_hidepid_" : "hidepid_") + std::to_string(hidepid);
+}
+INSTANTIATE_TEST_SUITE_P(, UnderSudo,
+                         ::testing::Combine(::testing::Values(0, 2),
+                                            ::testing::Values(SudoVersion::installed,
+                                                              SudoVersion::old)),
+                         name_of_sudo);
+
+TEST_P(UnderSudo, TheProgramGetsForwardedSignals) {
+  start_under_sudo("10s",
+                   "for signal in USR1 USR2 HUP TERM; do\n"
+                   "  trap \"echo $signal >> signalled\" $signal; kill -$signal $supervisor\n"
+                   "  until grep -qs $signal signalled; do sleep 0.01; done\n"
+                   "done; exit 5");
+  EXPECT_EQ(final_status(), 5) << err();
+  EXPECT_EQ(content_of(file("signalled")), "USR1\nUSR2\nHUP\nTERM\n");
+}
 
 TEST_P(UnderSudo, TheProgramGetsTermWithoutAGrace) {
   EXPECT_EQ(status_after_loss("0", "mkfifo input; touch ready; read line < input"), 75) << err();
