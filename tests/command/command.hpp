@@ -184,13 +184,14 @@ class CommandTest : public ::testing::Test {
   int become(const Words& words, const std::string& url) const {
     std::filesystem::current_path(folder);
     ::setenv("REDIS_URL", url.c_str(), 1);
-    Words all{REDIS_LOCK_COMMAND};
+    Words all{program};
     all.insert(all.end(), words.begin(), words.end());
     return execute(all);
   }
 
   const TemporaryFolder own_folder{};
   const std::string folder = own_folder.path();
+  std::string program = REDIS_LOCK_COMMAND;
   std::string input = "/dev/null";
   const RedisServer server;
   Redis redis{server.uri()};
