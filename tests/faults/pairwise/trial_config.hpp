@@ -71,6 +71,8 @@ struct TrialConfig {
   /// The number of simultaneous waits. Waits for one lock hold it in turn, so at most 10 are used.
   const int many = names == "own" ? number("many", 1) : std::min(number("many", 1), 10);
   const int nodes = is_quorum ? 3 : 1;  ///< the number of Clients that a lock needs
+  /// The time that a shared CPU may need to serve each of 1,500 waits once. Zero with fewer waits.
+  const milliseconds burst_time = many > 40 ? 2ms * many : 0ms;
 
   /// Whether the library must hide the trouble, so that no lock is lost and no wait fails. That
   /// applies to dropped connections, to SCRIPT FLUSH, and to any failure of a minority of nodes or
@@ -115,14 +117,24 @@ struct TrialConfig {
   [[nodiscard]] bool may_leave_locks() const {
     return skips_destructors() && (is_async || option == "deferred");
   }
-  /// Returns whether the trouble may keep a release from reaching Redis. That can happen while the
-  /// rival holds a lock, while the program exits, or if the Client is destroyed with its last lock
-  /// while the server is down.
+  /// Returns whether the Clients may end as soon as the waits do. Either the process ends, or the
+  /// program has dropped its own copies, and destroys every lock that owns a Client.
+  [[nodiscard]] bool ends_clients_early() const {
+    const bool drops_clients = order == "clients" || code == "drops";
+    const bool destroys_locks =
+        end == "destroy" || end == "stop" || code == "destroys" || is_owned_by_wait;
+    return ends_at_once() ||
+           (drops_clients && destroys_locks && !holds_another && code != "nested");
+  }
+  /// Returns whether the trouble may keep a release from reaching Redis permanently. A Client
+  /// resends its releases for as long as it exists, so the Client must end during the trouble: see
+  /// "Rare cases" in docs/safety.md. Trial::check_locks() checks whether it has.
   [[nodiscard]] bool may_fail_to_release() const {
-    const bool is_down = !suffers_itself() && trouble != "migration";
-    const bool destroys_client_early = order == "clients" && end == "destroy";
-    return !is_harmless &&
-           (rival != "none" || ends_at_once() || (destroys_client_early && is_down));
+    if (is_harmless) return false;
+    if (suffers_itself() || trouble == "migration") return ends_at_once();
+    // A quorum's other nodes get the release, and a server that loses its data keeps no key.
+    if (is_quorum || (suffers({"empty", "away"}) && !is_cluster)) return false;
+    return ends_clients_early();
   }
   /// Returns whether a second wait of a stopped event loop may get the lock, because the first
   /// wait's lock object is destroyed when its grant expires: see "Rules" in docs/event-loops.md.
@@ -145,11 +157,14 @@ struct TrialConfig {
            (is_quorum && suffers({"frozen", "pause"}) ? 4000ms : 0ms);
   }
   /// Returns how much longer than soon() a waiter in another process may need. If the program ends
-  /// before a min_hold does, that waiter is woken only by its next probe: see "Late wake-ups" in
-  /// docs/delays.md.
+  /// before a min_hold does, or if harmful trouble loses a signal, that waiter is woken only by its
+  /// next probe: see "Late wake-ups" in docs/delays.md.
   [[nodiscard]] milliseconds later() const {
-    return option == "min_hold" && ends_at_once() ? 3s : 0s;
+    return (option == "min_hold" && ends_at_once()) || !is_harmless ? 3s : 0s;
   }
+  /// Returns how much longer than soon() a release may need after harmful trouble has ended. The
+  /// Client resends it within a second, and must first find the master and connect to it.
+  [[nodiscard]] milliseconds resend_time() const { return is_harmless ? 0ms : 1s + 4 * trip; }
 
   /// Returns the IP address of a server. Its third byte is the one-way delay in ms, which the
   /// delayed network applies. The factor "near" says which servers have no delay.
@@ -179,6 +194,11 @@ struct TrialConfig {
     if (setup == "name") uri += "&client_name=trial";
     if (option == "short_timeout")
       uri += "&command_timeout=" + std::to_string((3 * trip + 150ms).count()) + "ms";
+    // A stall keeps the default timeouts, so that it makes all waits reconnect at once.
+    if (burst_time > 0ms && !suffers({"pause", "frozen", "stopped"})) {
+      const auto timeout = std::to_string((1s + burst_time).count()) + "ms";
+      uri += "&connect_timeout=" + timeout + "&command_timeout=" + timeout;
+    }
     return uri;
   }
   [[nodiscard]] std::string user() const { return setup == "password" ? ":secret@" : ""; }
@@ -194,11 +214,15 @@ struct Board {
   /// When the waits began, since when the program should be idle, and when the trouble ended.
   std::atomic<Time> begun, asleep_since, trouble_over;
   std::atomic<Time> free_since;  ///< since when the program has held and wanted no lock
+  /// When the program had finished its waits, and had unlocked all its locks.
+  std::atomic<Time> finished;
+  std::atomic<bool> are_locks_checked;  ///< whether the supervisor has searched for left keys
   /// The longest delay that the load of this machine has caused in a ping or a sleep.
   std::atomic<milliseconds> late;
   std::atomic<bool> no_threads;  ///< whether pthread_create() fails for the library
   std::atomic<int> waiting;      ///< blocked clients at the servers, while a long queue is formed
-  /// Locks that may stay until they expire: abandoned, lost or failed.
+  /// The number of abandoned or lost locks, and of failed waits. Each may leave a key until it
+  /// expires, but only if the Client ends before it can resend the release.
   std::atomic<int> excused;
   /// Whether the program has ever held the lock of each wait, and whether the rival holds it now.
   std::atomic<bool> held[most_waits], rival_has[most_waits];
@@ -212,9 +236,9 @@ struct Board {
     }
   }
   /// Returns the tolerance that time limits add for the load of the machine: one second, plus the
-  /// longest measured delay for each of about twenty steps.
+  /// longest measured delay for each of about twenty steps, plus the trial's own load.
   [[nodiscard]] milliseconds slack() const {
-    return 1000ms + 20 * std::min<milliseconds>(late, 300ms);
+    return 1000ms + 20 * std::min<milliseconds>(late, 300ms) + place.burst_time;
   }
 };
 /// The shared Board. Null until this process has mapped it.

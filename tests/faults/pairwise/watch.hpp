@@ -123,8 +123,10 @@ class Call {
 
 /// Returns the shortest lease that the library must be able to keep. It grows with the distance: a
 /// renewal may need five round trips, and a node of a quorum must reply within a tenth of the
-/// lease.
-inline milliseconds short_lease() { return (place.is_quorum ? 5000ms : 1500ms) + 12 * place.trip; }
+/// lease. It also grows with a burst of waits: see "Connections" in docs/deploying.md.
+inline milliseconds short_lease() {
+  return (place.is_quorum ? 5000ms : 1500ms) + 12 * place.trip + place.burst_time;
+}
 
 /// Returns the Options of this trial, with callbacks that report unexpected events as faults. The
 /// callbacks share the ownership of `keeps`.
