@@ -6,6 +6,7 @@
 #include "replication.hpp"
 #include "server.hpp"
 #include "support/fleet.hpp"
+#include "support/proxy_tls.hpp"
 
 namespace redis_lock_test::campaign {
 
@@ -27,6 +28,7 @@ class AddressServers final : public Server, private Members {
     for (auto& each : members_) each->redis().say("CONFIG SET repl-diskless-sync-delay 1");
     replication_.emplace(static_cast<Members&>(*this));
     address_.emplace(endpoint_of(primary()), Transport::tcp);
+    if (setup.tls) terminate_tls(*address_, setup.tls->certificate);
   }
 
   [[nodiscard]] Time watched_until() const override { return replication_->watched_until(); }

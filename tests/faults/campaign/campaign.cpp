@@ -4,6 +4,7 @@
 //   campaign [OPTION VALUE]...
 //
 //   --servers LAYOUT  one (the default), address, sentinel, cluster or quorum
+//   --transport KIND  plain (the default), or tls
 //   --seconds N       how long faults are injected; the run ends earlier at a violation
 //   --seed S          selects the faults and the Setup of the servers; random by default
 //   --load PERCENT    the share of the time in which the hot locks are used, 100 by default;
@@ -11,7 +12,8 @@
 //   --delay MS        the round trip between all servers and clients; needs root
 //   --near first      exempts the first server of the URI from that delay
 //   --keep FOLDER     keeps the history there, even if it has no violation
-//   --check FOLDER    checks a kept history, and runs nothing; give --servers and --delay again
+//   --check FOLDER    checks a kept history, and runs nothing; give --servers, --transport and
+//                     --delay again
 //
 // Exits with 0 if there is no violation, with 1 if there is one, and with 2 if the run has failed.
 // Exits with 77, which CTest reports as skipped, if faults and stalls have left no wait to judge.
@@ -46,6 +48,7 @@ std::atomic<bool> interrupted{false};
 
 struct Arguments {
   std::string servers = "one";
+  std::string transport = "plain";
   std::chrono::seconds time{100};
   milliseconds round_trip{0};
   bool is_first_near = false;
@@ -60,6 +63,7 @@ Arguments read(int argc, char** argv) {
   using Value = const std::string&;
   const std::map<std::string, std::function<void(Value)>> options{
       {"--servers", [&](Value value) { arguments.servers = value; }},
+      {"--transport", [&](Value value) { arguments.transport = value; }},
       {"--delay", [&](Value value) { arguments.round_trip = milliseconds{std::stoul(value)}; }},
       {"--near", [&](Value value) { arguments.is_first_near = value == "first"; }},
       {"--seconds", [&](Value value) { arguments.time = std::chrono::seconds{std::stoul(value)}; }},
@@ -75,6 +79,8 @@ Arguments read(int argc, char** argv) {
   }
   if (arguments.load < 1 || arguments.load > 100)
     throw std::invalid_argument("--load must be from 1 to 100");
+  if (arguments.transport != "plain" && arguments.transport != "tls")
+    throw std::invalid_argument("--transport must be plain or tls");
   return arguments;
 }
 
@@ -95,6 +101,9 @@ bool is_near(const std::string& packet) {
 /// Returns the timeouts of the workers' Endpoints, and the bounds of the checker.
 Bounds bounds_for(const Arguments& arguments) {
   Bounds bounds;
+  // All workers share the machine with the servers. With less than the library's default, their
+  // handshakes would time out together, and the retries would keep a busy machine overloaded.
+  if (arguments.transport == "tls") bounds.command_timeout = 1s;
   bounds.command_timeout += 10 * arguments.round_trip;  // leaves a margin for a busy machine
   bounds.latency += arguments.round_trip;
   bounds.idle += 10 * arguments.round_trip;  // a QuorumLock may need several votes
@@ -299,7 +308,12 @@ Verdict campaign(const Arguments& arguments) {
     servers += " --delay " + std::to_string(arguments.round_trip.count());
     if (arguments.is_first_near) servers += " --near first";
   }
-  const auto setup = Setup::of_seed(arguments.seed, arguments.servers == "cluster");
+  auto setup = Setup::of_seed(arguments.seed, arguments.servers == "cluster");
+  std::optional<redis_lock_test::Authority> authority;
+  if (arguments.transport == "tls") {
+    setup.tls = authority.emplace("campaign").issue_for_servers();
+    servers += " --transport tls";
+  }
   std::cout << "servers: " << servers << ", seed " << arguments.seed << ", "
             << arguments.time.count() << " s, load " << arguments.load << " %, "
             << (setup.password.empty() ? "no password, " : "password, ") << setup.parameters()

@@ -12,6 +12,7 @@
 #include "harm.hpp"
 #include "server.hpp"
 #include "support/proxy.hpp"
+#include "support/proxy_tls.hpp"
 
 namespace redis_lock_test::campaign {
 
@@ -20,16 +21,19 @@ namespace redis_lock_test::campaign {
 /// each write to the kernel before it replies, but does not wait for the disk.
 class DurableRedis {
  public:
-  DurableRedis(const std::string& password, std::string preloaded, WallClock& wall_clock)
-      : preloaded_(std::move(preloaded)), wall_clock_(wall_clock) {
+  DurableRedis(const Setup& setup, std::string preloaded, WallClock& wall_clock)
+      : preloaded_(std::move(preloaded)), wall_clock_(wall_clock), has_tls_(setup.tls.has_value()) {
+    auto arguments = has_tls_ ? setup.tls->arguments() : std::vector<std::string>{};
+    arguments.insert(arguments.end(),
+                     {has_tls_ ? "--tls-port" : "--port", std::to_string(port_), "--bind",
+                      "127.0.0.1", "--appendonly", "yes", "--appendfsync", "no",
+                      "--auto-aof-rewrite-min-size", "16mb", "--requirepass", setup.password});
     const MovedClock moved{preloaded_, wall_clock_.path()};
-    server_.emplace(
-        Transport::unix_socket,
-        std::vector<std::string>{"--port", std::to_string(port_), "--bind", "127.0.0.1",
-                                 "--appendonly", "yes", "--appendfsync", "no",
-                                 "--auto-aof-rewrite-min-size", "16mb", "--requirepass", password},
-        password);
-    while (proxies_.size() < 4) proxies_.emplace_back(server_->endpoint(), Transport::tcp);
+    server_.emplace(Transport::unix_socket, std::move(arguments), setup.password);
+    while (proxies_.size() < 4) {
+      auto& added = proxies_.emplace_back(server_->endpoint(), Transport::tcp);
+      if (has_tls_) terminate_tls(added, setup.tls->certificate);
+    }
     proxies_[2].delay_requests("BLPOP", 100ms);
     proxies_[3].delay_replies(80ms);
     redis_.emplace(server_->endpoint());
@@ -49,6 +53,7 @@ class DurableRedis {
     auto endpoint = server_->endpoint();
     endpoint.unix_socket.clear();
     endpoint.port = port_;
+    if (has_tls_) endpoint.tls.emplace();
     return uri_of(endpoint, "");
   }
 
@@ -90,6 +95,7 @@ class DurableRedis {
 
   const std::string preloaded_;
   WallClock& wall_clock_;
+  const bool has_tls_;  // on all links except the Unix socket
   const std::uint16_t port_ = lasting_port();
   std::optional<RedisServer> server_;
   std::optional<Redis> redis_;
@@ -114,7 +120,7 @@ class DurableServers : public Server {
   DurableServers(std::size_t count, const Setup& setup, const std::string& preloaded,
                  WallClock& wall_clock, Kinds kinds)
       : Server(setup, with_common(std::move(kinds))) {
-    while (nodes_.size() < count) nodes_.emplace_back(setup.password, preloaded, wall_clock);
+    while (nodes_.size() < count) nodes_.emplace_back(setup, preloaded, wall_clock);
   }
 
   /// Returns a fault that both layouts can suffer. A pause of the server lasts `longest_stop` at

@@ -127,15 +127,22 @@ class Fleet {
     return roles()[static_cast<std::size_t>(slot)];
   }
 
-  /// Returns a worker's URIs, separated by spaces. A Unix socket cannot be delayed, so --delay
-  /// replaces it with TCP.
-  [[nodiscard]] std::string uris(int slot) const {
+  /// Returns how a worker reaches the servers. A Unix socket can be neither delayed nor encrypted,
+  /// so --delay and TLS replace it with TCP. A borrowed context cannot use TLS, which hiredis 0.14
+  /// lacks, so it gets the only plain link.
+  [[nodiscard]] Link link_of(int slot) const {
     const auto link = role(slot).link;
+    const bool has_tls = server_.setup().tls.has_value();
+    if (has_tls && role(slot).access != Access::client) return Link::unix_socket;
     const bool is_far = board_.round_trip.load() > 0ms;
+    return (is_far || has_tls) && link == Link::unix_socket ? Link::tcp : link;
+  }
+
+  /// Returns a worker's URIs, separated by spaces.
+  [[nodiscard]] std::string uris(int slot) const {
     const auto parameters = setting_.parameters + "&client_name=slot-" + std::to_string(slot);
     std::string all;
-    for (const auto& uri :
-         server_.uris(is_far && link == Link::unix_socket ? Link::tcp : link, parameters))
+    for (const auto& uri : server_.uris(link_of(slot), parameters))
       all += (all.empty() ? "" : " ") + uri;
     return all;
   }

@@ -22,7 +22,7 @@ class ReplicatedServers : public Server {
   ReplicatedServers(const Setup& setup, const Passwords& passwords, Kinds more,
                     milliseconds until_replaced)
       : Server(setup, with_common(std::move(more))),
-        fleet_(passwords),
+        fleet_(passwords, setup.tls),
         until_replaced_(until_replaced) {}
 
   /// Returns a fault of the server `master`, which has the locks `names`.

@@ -9,6 +9,7 @@
 #include "roles.hpp"
 #include "shared_file.hpp"
 #include "spans.hpp"
+#include "support/certificates.hpp"
 #include "support/redis.hpp"
 
 namespace redis_lock_test::campaign {
@@ -42,7 +43,8 @@ struct Kinds {
 struct Setup {
   std::string password;  ///< Empty if the servers have none.
   int database = 0;
-  std::string key_namespace;  ///< Empty if the workers use none.
+  std::string key_namespace;     ///< Empty if the workers use none.
+  std::optional<ServerTls> tls;  ///< Empty if the connections over TCP are plain.
 
   /// Chooses at least one of the three settings. A cluster gets no database other than 0.
   [[nodiscard]] static Setup of_seed(std::uint64_t seed, bool is_cluster) {
@@ -103,7 +105,10 @@ class Server {
   /// Client, or one for each node of a quorum.
   [[nodiscard]] std::vector<std::string> uris(Link link, const std::string& parameters) const {
     auto all = plain_uris(link);
-    for (auto& uri : all) uri += '?' + setup_.parameters() + '&' + parameters;
+    for (auto& uri : all) {
+      uri += '?' + setup_.parameters() + '&' + parameters;
+      if (uri.starts_with("rediss")) uri += "&ca_file=" + setup_.tls->ca_file;
+    }
     return all;
   }
 
