@@ -77,10 +77,11 @@ struct RawTerms {
                                     std::string(redis_lock::detail::release_script.digest), "2",
                                     lock_key, signal_key, id, "1000"});
   }
-  [[nodiscard]] std::string wait() const {
-    return redis_lock_test::encode({"BLPOP", signal_key, "3.000"});
+  [[nodiscard]] std::string wait(const std::string& seconds = "3.000") const {
+    return redis_lock_test::encode({"BLPOP", signal_key, seconds});
   }
-  static void load_release_script(RawConnection& connection) {
+  template <class Connection>
+  static void load_release_script(Connection& connection) {
     connection.call(redis_lock_test::encode(
         {"SCRIPT", "LOAD", std::string(redis_lock::detail::release_script.text)}));
   }
@@ -93,10 +94,11 @@ struct RawTerms {
 /// The floor for a lock that does not poll. lock() sends SET NX PX. While that fails, it blocks in
 /// BLPOP, with the next SET pipelined after the BLPOP. unlock() calls the library's release script,
 /// which deletes the key and pushes the signal that wakes one waiter.
-class RawSignallingLock {
+template <class Connection>
+class SignallingLockOver {
  public:
-  RawSignallingLock(const redis_lock::Endpoint& endpoint, const std::string& name)
-      : connection_(endpoint) {
+  template <class Server>
+  SignallingLockOver(const Server& server, const std::string& name) : connection_(server) {
     const RawTerms terms{name};
     set_ = terms.set();
     wait_ = terms.wait();
@@ -118,9 +120,10 @@ class RawSignallingLock {
   }
 
  private:
-  RawConnection connection_;
+  Connection connection_;
   std::string set_, wait_, release_;
 };
+using RawSignallingLock = SignallingLockOver<RawConnection>;
 
 /// A read lock or a permit that is always free. It calls the library's scripts, with the same
 /// arguments as the library.

@@ -181,6 +181,16 @@ def many_locks_table() -> Table:
     ]
 
 
+def tls_table() -> Table:
+    case = "redis_lock, tls"
+    return [
+        ["what is measured", "time ratio", "result"],
+        ["Acquire and release a free lock, in µs", ("cycle_over_floor", case), ("cycle_us", case)],
+        ["1,000 waiting threads reconnect, in ms", ("reconnect_over_floor", case), ("reconnect_ms", case)],
+        ["Memory for each waiting thread, in KB", "", ("waiter_kb", "tls")],
+    ]
+
+
 def compile_table() -> Table:
     files = [("Header-only: a file that constructs the `Client`", "file, header-only"),
              ("Header-only: a file that gets a `Client&`", "further file, redis_lock.hpp"),
@@ -202,6 +212,7 @@ def all_tables(with_red_mutex: bool) -> dict[str, Table]:
         "transfers": transfers_table(),
         "delays": delays_table(),
         "many locks": many_locks_table(),
+        "tls": tls_table(),
         "compile time": compile_table(),
     }
 

@@ -18,7 +18,7 @@ cd "$(dirname "$0")/../.."
 results=build/benchmark
 binaries=build/gcc/tests/benchmark
 all_parts=(comparison requests operations handoff waiting quorum shared fairness transfers deadlines commands renewal
-  failover compile_time)
+  failover tls compile_time)
 source tests/support/common.sh
 
 # time_compilation <case> <argument of g++>...: compiles one file, and prints the CPU seconds that this took as one
