@@ -56,7 +56,9 @@ class Fleet {
     for (auto& doing : board_.doing[slot]) doing = Doing::something_else;
     const auto process = ++latest_process_;
     std::optional<MovedClock> moved;
-    if (role(slot).moved_clock) moved.emplace(setting_.preloaded, setting_.wall_clock);
+    // After a jump of its clock, a worker would rightly refuse the servers' certificate.
+    if (role(slot).moved_clock && !server_.setup().tls)
+      moved.emplace(setting_.preloaded, setting_.wall_clock);
     at(slot).program.start({"/proc/self/exe", "--worker", std::to_string(slot),
                             std::to_string(process), setting_.folder, uris(slot),
                             std::to_string(setting_.seed * 1000 + static_cast<unsigned>(process))},
