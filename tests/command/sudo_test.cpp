@@ -7,10 +7,10 @@
 namespace redis_lock_test {
 namespace {
 
-enum class SudoVersion { installed, old };
+enum class SudoVersion { installed, old, with_pty };
 
 /// The first parameter is the `hidepid` of /proc. With 2, /proc hides sudo and its program from the
-/// user. The old sudo is the stand-in old_sudo.cpp.
+/// user. The stand-in old_sudo.cpp plays the versions that are not installed.
 class UnderSudo : public CommandTest,
                   public ::testing::WithParamInterface<std::tuple<int, SudoVersion>> {
  protected:
@@ -23,23 +23,29 @@ class UnderSudo : public CommandTest,
 
   /// Runs `script` under sudo, with the pid of redis-lock in the variable `supervisor`. The rule for
   /// sudo and the set-user-ID stand-in exist only in private mounts.
-  void start_under_sudo(const std::string& grace, const std::string& script) {
+  void start_under_sudo(const std::string& grace, const std::string& script,
+                        bool has_terminal = false) {
     const auto [hidepid, version] = GetParam();
     std::ofstream{file("program")} << "read supervisor < pid; " << script;
     std::string setup = "mount -t proc -o hidepid=" + std::to_string(hidepid) +
                         " proc /proc; hostname localhost; chmod 755 . redis-lock; chmod 440 rules; "
                         "mount --bind rules /etc/sudoers; ";
-    if (version == SudoVersion::old) {
+    if (version == SudoVersion::with_pty) setup += "export LIKE_USE_PTY=1; ";
+    if (version != SudoVersion::installed) {
       setup +=
           "mkdir bin; mount -t tmpfs bin bin; PATH=$PWD/bin:$PATH; "
           "install -m 4755 '" REDIS_LOCK_OLD_SUDO "' bin/sudo; ";
     }
-    namespaces_.emplace(
-        in_namespaces(setup +
-                      "sh -c 'echo $$ > pid; exec \"$@\"' sh "
-                      "setpriv --reuid 65534 --regid 65534 --clear-groups ./redis-lock run --uri " +
-                      public_server_.uri() + " --expire 3s --grace " + grace + ' ' + name +
-                      " -- sudo sh program || echo $? > new; mv new status; exec sleep 60"));
+    const auto job = setup +
+                     "sh -c 'echo $$ > pid; exec \"$@\"' sh "
+                     "setpriv --reuid 65534 --regid 65534 --clear-groups ./redis-lock run --uri " +
+                     public_server_.uri() + " --expire 3s --grace " + grace + ' ' + name +
+                     " -- sudo sh program || echo $? > new; mv new status; exec sleep 60";
+    if (has_terminal) {
+      terminal_.emplace([&] { return enter_namespaces(job); });
+    } else {
+      namespaces_.emplace(in_namespaces(job));
+    }
   }
   /// Waits for redis-lock to fail, and returns its exit status.
   [[nodiscard]] int final_status() const {
@@ -55,19 +61,22 @@ class UnderSudo : public CommandTest,
 
  private:
   [[nodiscard]] Child in_namespaces(const std::string& script) const {
-    return in_background([&] {
-      std::filesystem::current_path(folder);
-      return execute({"/usr/bin/unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child",
-                      "/bin/sh", "-ec", script});
-    });
+    return in_background([&] { return enter_namespaces(script); });
+  }
+  [[nodiscard]] int enter_namespaces(const std::string& script) const {
+    std::filesystem::current_path(folder);
+    return execute({"/usr/bin/unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child",
+                    "/bin/sh", "-ec", script});
   }
 
   const RedisServer public_server_{Transport::tcp};
   std::optional<Child> namespaces_;
+  std::optional<OnTerminal> terminal_;
 };
 
 std::string name_of_sudo(const ::testing::TestParamInfo<UnderSudo::ParamType>& test) {
   const auto [hidepid, version] = test.param;
+  if (version == SudoVersion::with_pty) return "with_pty_hidepid_" + std::to_string(hidepid);
   return (version == SudoVersion::old ? "old_hidepid_" : "hidepid_") + std::to_string(hidepid);
 }
 INSTANTIATE_TEST_SUITE_P(, UnderSudo,
@@ -84,6 +93,19 @@ TEST_P(UnderSudo, TheProgramGetsForwardedSignals) {
                    "done; exit 5");
   EXPECT_EQ(final_status(), 5) << err();
   EXPECT_EQ(content_of(file("signalled")), "USR1\nUSR2\nHUP\nTERM\n");
+}
+
+class UnderSudoOnATerminal : public UnderSudo {};
+INSTANTIATE_TEST_SUITE_P(, UnderSudoOnATerminal,
+                         ::testing::Values(std::tuple{0, SudoVersion::old},
+                                           std::tuple{0, SudoVersion::with_pty},
+                                           std::tuple{2, SudoVersion::with_pty}),
+                         name_of_sudo);
+
+TEST_P(UnderSudoOnATerminal, TheProgramGetsHup) {
+  start_under_sudo("10s", "trap 'exit 5' HUP; kill -HUP $supervisor; while :; do sleep 0.05; done",
+                   true);
+  EXPECT_EQ(final_status(), 5);
 }
 
 TEST_P(UnderSudo, TheProgramGetsTermWithoutAGrace) {
