@@ -79,6 +79,15 @@ expect_words "$said" "found: 0, The target hiredis is not a library"
 said=$(configure "${renamed%%add_library*}" 'find_package(redis_lock REQUIRED)') || fail "$said"
 expect_words "$said" "ignores the external project my_hiredis"
 
+said=$(configure "${documented/ INTERFACE_INCLUDE_DIRECTORIES \$\{prefix\}\/include/}" "$as_folder") ||
+  fail "$said"
+expect_words "$said" "may take the headers of another hiredis"
+
+# hiredis-cluster is not a hiredis.
+other=${renamed%%add_library*}
+said=$(configure "${other/my_hiredis/hiredis_cluster}" 'find_package(redis_lock REQUIRED)') || fail "$said"
+[[ $said != *"ignores the external project"* ]] || fail "$said"
+
 # Several parts of a project may search for redis_lock.
 expect_program "$documented" 'find_package(redis_lock REQUIRED)' 'find_package(redis_lock REQUIRED)'
 
