@@ -1,10 +1,10 @@
 #pragma once
 
 #include <poll.h>
-#include <signal.h>
 
 #include <array>
 #include <atomic>
+#include <csignal>
 #include <functional>
 #include <list>
 #include <memory>

@@ -187,7 +187,7 @@ class Waits : OneLock {
   /// Returns the part of `free` in which `wait` can have noticed that the lock was free. Nothing
   /// probes for a wait over a borrowed connection, so without a signal it sleeps until its BLPOP
   /// ends. That BLPOP is long if the wait was overtaken, unless the wait has a stop token: see
-  /// "Waiting" in docs/borrowed.md.
+  /// "Borrowed connections" in docs/delays.md.
   [[nodiscard]] Span noticeable_part(const Span& free, const Operation& wait) const {
     auto part = wait.span.shared_with(free);
     const bool may_block_long = wait.form == "borrowed" && wait.what != "lock_until_stop";
