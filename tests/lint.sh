@@ -109,19 +109,22 @@ tidy() {
 }
 
 # Each program and test is checked alone, without the headers that it includes. The macros through
-# which CMake passes paths to the tests get empty values. The loop runs in the background, while the
-# headers are checked.
+# which CMake passes paths to the tests get empty values. One loop for each processor runs in the
+# background, while the headers are checked.
 heading "clang-tidy"
 mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' tests | sed 's/\(.*\)=.*/-D\1=""/' | sort -u)
-for file in "${sources[@]}"; do
-  checks='-clang-analyzer-*'
-  if [[ $file == tests/* ]]; then  # these checks give only noise in tests
-    checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
-  fi
-  tidy --checks="$checks" --header-filter='^$' "$file" \
-    -- -xc++ -std=c++20 -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
-done &
-loop=$!
+processors=$(nproc) loops=()
+for ((first = 0; first < processors; ++first)); do
+  for ((index = first; index < ${#sources[@]}; index += processors)); do
+    checks='-clang-analyzer-*'
+    if [[ ${sources[index]} == tests/* ]]; then  # these checks give only noise in tests
+      checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
+    fi
+    tidy --checks="$checks" --header-filter='^$' "${sources[index]}" \
+      -- -xc++ -std=c++20 -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
+  done &
+  loops+=($!)
+done
 
 # One file includes every header, so that shared includes are parsed only once. C++20 enables the
 # overloads with std::stop_token. Two headers are left out: src.hpp needs
@@ -131,6 +134,6 @@ loop=$!
 status=0
 tidy --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
   -- -std=c++20 -Iinclude || status=$?
-wait "$loop"
+for loop in "${loops[@]}"; do wait "$loop" || status=$?; done
 ((status == 0))
 echo "clean"
