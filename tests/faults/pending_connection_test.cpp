@@ -1,6 +1,7 @@
 // Many waits that connect at the same time, waits that end while connecting, ASK targets that
 // refuse a connection, timed calls that get no reply, and servers that reply only when nudged.
 
+#include <atomic>
 #include <deque>
 #include <mutex>
 
@@ -200,12 +201,14 @@ class LazyServer : public ::testing::Test {
     return ":0\r\n";  // a script
   }
 
-  std::string withheld;  // replies that are sent when more data arrives
+  std::string withheld;                      // replies that are sent when more data arrives
+  std::atomic<bool> withholds_blpop{false};  // whether the reply to the BLPOP is among them
   const FakeServer server{[this](std::string& received) {
     auto replies = std::exchange(withheld, {});
     bool follows_blpop = false;
     while (const auto command = take_command(received)) {
-      (follows_blpop ? withheld : replies) += reply_to(command->front(), follows_blpop);
+      const bool is_withheld = follows_blpop || (withholds_blpop && command->front() == "BLPOP");
+      (is_withheld ? withheld : replies) += reply_to(command->front(), follows_blpop);
       follows_blpop = follows_blpop || command->front() == "BLPOP";
     }
     return std::optional{replies};
@@ -219,6 +222,13 @@ TEST_F(LazyServer, IsNudgedUntilAllRepliesHaveCome) {
   lock.unlock();
   EXPECT_TRUE(acquired(lock).guard);
   EXPECT_LT(watch.elapsed(), 2900ms) << "not when the time of the BLPOP is over";
+}
+
+TEST_F(LazyServer, IsNotNudgedWhileItsBlpopLasts) {
+  withholds_blpop = true;
+  const Stopwatch watch;
+  EXPECT_TRUE(lock.try_lock_for(1s));
+  EXPECT_GE(watch.elapsed(), 900ms);
 }
 
 /// Servers that need a nudge to run the rest of a request, as Valkey 9.1.0 does if the request has
