@@ -11,6 +11,8 @@
 
 #include <openssl/x509_vfy.h>
 
+#include <redis_lock/detail/pool/handshake.hpp>
+
 #include "over_tls.hpp"
 
 /// Imitates OpenSSL 4, which refuses this name without recording an error.
@@ -20,6 +22,20 @@ extern "C" int X509_VERIFY_PARAM_set1_host(X509_VERIFY_PARAM* param, const char*
   using Function = int(X509_VERIFY_PARAM*, const char*, std::size_t);
   return reinterpret_cast<Function*>(::dlsym(RTLD_NEXT, __func__))(param, name, namelen);
 }
+
+#ifdef SSL_OP_ENABLE_KTLS
+namespace {
+thread_local bool host_enables_ktls = false;
+}  // namespace
+
+/// Imitates a host whose configuration has "Options = KTLS".
+extern "C" SSL_CTX* SSL_CTX_new(const SSL_METHOD* meth) {
+  using Function = SSL_CTX*(const SSL_METHOD*);
+  auto* const settings = reinterpret_cast<Function*>(::dlsym(RTLD_NEXT, __func__))(meth);
+  if (settings && host_enables_ktls) ::SSL_CTX_set_options(settings, SSL_OP_ENABLE_KTLS);
+  return settings;
+}
+#endif
 
 namespace redis_lock_test {
 namespace {
@@ -68,6 +84,15 @@ TEST_F(TlsPolicy, AServerWithoutACertificateIsRefusedUnlessInsecure) {
   EXPECT_THAT(error_under(lax, anonymous), HasSubstr("the server has shown no certificate"));
   EXPECT_EQ(error_under(lax, anonymous, "insecure=true"), "");
 }
+
+#ifdef SSL_OP_ENABLE_KTLS
+TEST_F(TlsPolicy, TheKernelDoesNotEncryptEvenIfTheHostAllowsIt) {
+  host_enables_ktls = true;
+  const auto settings = redis_lock::detail::tls_settings(*endpoint().tls);
+  host_enables_ktls = false;
+  EXPECT_EQ(::SSL_CTX_get_options(settings.get()) & SSL_OP_ENABLE_KTLS, 0U);
+}
+#endif
 
 TEST_F(TlsPolicy, ANameThatOpensslRefusesIsExplained) {
   auto asked = endpoint();

@@ -7,6 +7,7 @@
 #include <redis_lock/detail/net/pipeline.hpp>
 #include <redis_lock/detail/net/reply_reader.hpp>
 #include <redis_lock/detail/net/reply_wait.hpp>
+#include <redis_lock/detail/net/socket_io.hpp>
 #include <redis_lock/detail/pool/socket_connector.hpp>
 #include <redis_lock/reply.hpp>
 
@@ -45,8 +46,8 @@ TEST(TcpKeepAlive, ClosesASilentConnectionAfterHalfAMinute) {
 /// Its server is the other end of a socket pair.
 class OverHiredis : public ::testing::Test {
  protected:
-  [[nodiscard]] Reply received() {
-    return receive(*context, nullptr, incoming, {Time::clock::now() + patience, true});
+  [[nodiscard]] Reply received(ReplyWait wait = {Time::clock::now() + patience, true}) {
+    return connection.await_reply(wait);
   }
 
   void set_timeout(int option, milliseconds timeout) const {
@@ -58,6 +59,7 @@ class OverHiredis : public ::testing::Test {
   SocketPair sockets;
   IncomingReply incoming;
   const Context context{over(sockets)};
+  BareConnection connection{*context};
 };
 
 using Sending = OverHiredis;
@@ -67,7 +69,7 @@ using Poison = OverHiredis;
 
 TEST_F(Sending, SendsTheBytesAsTheyAre) {
   const std::string bytes{"*1\r\n$2\r\n\0%\r\n", 12};
-  send_bytes(*context, incoming, bytes, never);
+  connection.send_by(bytes, never);
   send_through_hiredis(*context, bytes, never);
   std::string got(100, '\0');
   got.resize(static_cast<std::size_t>(system::recv(sockets.peer(), got.data(), got.size(), 0)));
@@ -78,10 +80,10 @@ TEST_F(Sending, KeepsTheOrderAfterAPartialWrite) {
   SocketPair pair;
   redis_lock::Endpoint patient;
   patient.command_timeout = 1min;
-  Connection connection{over(pair), patient};
+  Connection owned{over(pair), patient};
   auto expected = std::string(1 << 24, 'x');
-  (void)connection.send(expected, 1, Time::clock::now(), {false});
-  ASSERT_TRUE(connection.has_unsent());
+  (void)owned.send(expected, 1, Time::clock::now(), {false});
+  ASSERT_TRUE(owned.has_unsent());
   expected += "*1\r\n$4\r\nPING\r\n";
   std::string got;
   std::thread peer{[&] {
@@ -92,7 +94,7 @@ TEST_F(Sending, KeepsTheOrderAfterAPartialWrite) {
     }
     pair.peer_sends("+OK\r\n+PONG\r\n");
   }};
-  const auto replies = connection.exchange(Commands{}.add({"PING"}));
+  const auto replies = owned.exchange(Commands{}.add({"PING"}));
   peer.join();
   EXPECT_EQ(replies.front().text, "PONG");
   EXPECT_TRUE(got == expected);
@@ -105,18 +107,33 @@ TEST_F(Sending, ContinuesAfterAPause) {
     for (auto part = bytes; system::recv(sockets.peer(), part.data(), part.size(), 0) > 0;) {
     }
   }};
-  EXPECT_NO_THROW(send_bytes(*context, incoming, bytes, Time::clock::now() - 1s));
+  EXPECT_NO_THROW(connection.send_by(bytes, Time::clock::now() - 1s));
   system::shut_down(context->fd);
 }
 
 TEST_F(Sending, ToAPeerThatNeverReadsTimesOut) {
   set_timeout(SO_SNDTIMEO, 10ms);
   const auto failure = failure_of_run([&] {
-    send_bytes(*context, incoming, std::string(1 << 24, 'x'), Time::clock::now() + 10ms);
+    connection.send_by(std::string(1 << 24, 'x'), Time::clock::now() + 10ms);
     return 0;
   });
   EXPECT_EQ(failure.code(), errc::timed_out);
   EXPECT_TRUE(failure.is_transient());
+  EXPECT_FALSE(connection.is_in_sync()) << "a release would become part of the unfinished command";
+}
+
+TEST_F(Sending, PutsNoEmptyLineIntoAnUnfinishedCommand) {
+  const std::string bytes(1 << 24, 'x');
+  (void)connection.send(bytes, 1, Time::clock::now());
+  std::string got, part(1 << 20, ' ');
+  while (got.size() < bytes.size()) {
+    const auto size = system::recv(sockets.peer(), part.data(), part.size(), 0);
+    ASSERT_GT(size, 0);
+    got.append(part, 0, static_cast<std::size_t>(size));
+    if (connection.has_unsent()) connection.send_empty_line(never);
+  }
+  EXPECT_TRUE(got == bytes);
+  EXPECT_FALSE(connection.has_unsent());
 }
 
 TEST_F(Receiving, DistinguishesAllKindsOfReplies) {
@@ -157,8 +174,7 @@ TEST_F(Receiving, TakesRepliesThatComeInPiecesOrTogether) {
 TEST_F(Receiving, RefusesAStringWhoseLengthOverflows) {
   sockets.peer_sends("$4294967290\r\nHere it would end, counted in 32 bits.");
   try {
-    EXPECT_EQ(receive(*context, nullptr, incoming, {Time::clock::now() + 20ms, true}).kind,
-              Reply::Kind::other);
+    EXPECT_EQ(received({Time::clock::now() + 20ms, true}).kind, Reply::Kind::other);
   } catch (const Failure& failure) {
     EXPECT_EQ(failure.code(), errc::protocol_error) << "counted in 64 bits, it exceeds the limit";
   }
@@ -267,9 +283,7 @@ TEST_F(Receiving, AnotherProtocolIsAFinalFailure) {
 TEST_F(Receiving, TimesOutAtTheDeadlineNotBefore) {
   for (const bool may_wait : {true, false}) {
     const auto deadline = Time::clock::now() + (may_wait ? 20ms : 0ms);
-    const auto failure = failure_of_run([&] {
-      return receive(*context, nullptr, incoming, {deadline, may_wait});
-    });
+    const auto failure = failure_of_run([&] { return received({deadline, may_wait}); });
     EXPECT_GE(Time::clock::now(), deadline);
     EXPECT_EQ(failure.code(), errc::timed_out);
     EXPECT_TRUE(failure.is_transient());
@@ -282,7 +296,7 @@ TEST_F(Receiving, TimesOutAfterAPauseIfTheServerTricklesBytes) {
   const auto failure = failure_of_run([&] {
     return eventually([&] {
       sockets.peer_sends("+");
-      read_more(*context, nullptr, wait);
+      connection.read_more(wait);
       return false;
     });
   });
@@ -299,9 +313,9 @@ TEST_F(Receiving, DoesNotMistakeAnEarlierAbortByTheMonitorForAPause) {
   } monitor;
   ReplyWait wait{never, true, 1s};
   wait.monitored_wait = &monitor;
-  wait.on_timer(*context, nullptr, Time{1s});
+  wait.on_timer(connection, Time{1s});
   monitor.until = Time{2s};
-  EXPECT_THROW(wait.on_timer(*context, nullptr, Time{4s}), Failure);
+  EXPECT_THROW(wait.on_timer(connection, Time{4s}), Failure);
 }
 
 // A batch of renewals gets no extra time after a pause, so one step must read all of its replies.
@@ -332,8 +346,7 @@ TEST(GraceAfterAPause, IsAsLongAsTheDelayAndIsGivenOnceForEachTimeout) {
 TEST_F(Receiving, ReportsTheTimeoutOfTheSocket) {
   set_timeout(SO_RCVTIMEO, 10ms);
   const auto deadline = Time::clock::now() + patience;
-  const auto failure =
-      failure_of_run([&] { return receive(*context, nullptr, incoming, {deadline}); });
+  const auto failure = failure_of_run([&] { return received({deadline}); });
   EXPECT_EQ(failure.code(), errc::timed_out);
   EXPECT_TRUE(failure.is_transient());
 }
@@ -363,7 +376,7 @@ TEST_F(Poison, KeepsTheApplicationFromReadingTheRestOfAReply) {
   sockets.peer_sends("*3\r\n:1\r\n");
   {
     IncomingReply short_lived;
-    ASSERT_GT(recv_into_reader(*context), 0);
+    ASSERT_GT(recv_into_reader(*context, nullptr), 0);
     ASSERT_FALSE(take_reply(*context, short_lived));
   }
   sockets.peer_sends(":2\r\n:3\r\n");

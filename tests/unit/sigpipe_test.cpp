@@ -111,7 +111,7 @@ TEST_F(Sigpipe, IsTheOnlySignalThatIsTouched) {
 
 TEST_F(Sigpipe, OfASendIsATransientFailure) {
   const Context context{::redisConnectFd(sockets.give_ours_away())};
-  IncomingReply incoming;
+  BareConnection connection{*context};
   const auto is_lost = [](const auto& send) {
     try {
       send();
@@ -121,7 +121,7 @@ TEST_F(Sigpipe, OfASendIsATransientFailure) {
     return false;
   };
   EXPECT_TRUE(is_true_in_child([&] {
-    return is_lost([&] { send_bytes(*context, incoming, "x", never); }) &&
+    return is_lost([&] { connection.send_by("x", never); }) &&
            is_lost([&] { send_through_hiredis(*context, "x", never); }) && context->err != 0 &&
            !is_blocked(SIGPIPE) && !is_pending(SIGPIPE);
   }));

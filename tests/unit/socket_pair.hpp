@@ -4,6 +4,7 @@
 #include <string_view>
 #include <utility>
 
+#include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/net/hiredis.hpp>
 
 #include "support/socket.hpp"
@@ -52,5 +53,14 @@ inline redis_lock::detail::Context over(SocketPair& pair) {
   }
   return context;
 }
+
+/// A Connection that does not own its context, and lets a test send and receive any bytes.
+struct BareConnection : redis_lock::detail::Connection {
+  explicit BareConnection(redisContext& context)
+      : Connection(context, redis_lock::Endpoint{}.command_timeout,
+                   redis_lock::detail::keep_alive_interval) {}
+
+  using Connection::await_reply, Connection::read_more, Connection::send_by;
+};
 
 }  // namespace redis_lock_test

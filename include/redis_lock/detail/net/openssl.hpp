@@ -34,7 +34,8 @@ struct OpensslError {
 /// afterwards holds only the errors of that function.
 inline void clear_openssl_errors() {
   const OpensslCall no_fork;  // the first call on a thread locks a global mutex
-  ::ERR_clear_error();
+  // The queue is usually empty, and checking that takes a quarter of the time of clearing it.
+  if (::ERR_peek_error() != 0) ::ERR_clear_error();
 }
 
 /// Returns the first error in this thread's queue, and clears the queue. The first error is the

@@ -1,0 +1,83 @@
+#pragma once
+
+// One send() or recv() on the socket of a connection, whether the connection is plain or has a
+// TlsSession. A borrowed connection on which hiredis runs TLS cannot use these functions.
+
+#include <hiredis/hiredis.h>
+
+#include <array>
+#include <cerrno>
+#include <cstddef>
+#include <string_view>
+
+#include <redis_lock/detail/base/system_socket.hpp>
+#include <redis_lock/detail/net/hiredis.hpp>
+#include <redis_lock/detail/net/reply_reader.hpp>
+#include <redis_lock/detail/net/tls_session.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
+
+namespace redis_lock::detail {
+
+/// Reads some bytes into the buffer of hiredis. If `tls` is not null, it decrypts them. Returns the
+/// result of the first recv(): a number of bytes, 0 if the peer has closed the connection, or -1 with
+/// errno set. Throws Failure if hiredis cannot store the bytes.
+inline auto recv_into_reader(redisContext& context, TlsSession* tls, bool may_block = false) {
+  constexpr int part_size = 4096, parts_of_largest_record = 5;
+  std::array<char, part_size> bytes;
+  const auto read_part = [&](int flags) {
+    const auto count = system::recv(context.fd, bytes.data(), bytes.size(), flags);
+    if (count <= 0) return count;
+    const std::string_view part{bytes.data(), static_cast<std::size_t>(count)};
+    tls ? tls->decrypt(context, part) : feed_reader(context, part);
+    return count;
+  };
+  const auto first = read_part(may_block ? 0 : system::no_wait);
+  // A part of a TLS record yields no reply, and the caller would conclude that none has arrived.
+  auto last = first;
+  for (int parts = 1; tls && last == part_size && parts < parts_of_largest_record; ++parts)
+    last = read_part(system::no_wait);
+  return first;
+}
+
+/// Reads the bytes that have arrived into the buffer of hiredis. Throws Failure if the connection
+/// is closed or broken. If `may_block` is true, waits until bytes or a signal arrive, and throws
+/// timed_out at the socket's timeout.
+inline void receive_some(redisContext& context, TlsSession* tls, bool may_block = false) {
+  const auto count = recv_into_reader(context, tls, may_block);
+  const int error = count < 0 ? errno : 0;
+  if (error == EAGAIN && may_block) throw reply_timeout_failure();
+  const bool has_ended = count <= 0 && error != EAGAIN && error != EINTR;
+  if (tls) {
+    if (has_ended && !context.err)
+      tls->end(context,
+               error ? system::message_of(error) : "TLS: the server closed the connection");
+    // The caller first gets the replies that have arrived together with the end of the session.
+    if (context.err && (has_ended || !has_unparsed_bytes(context))) throw failure_of(context, 0);
+  } else if (has_ended) {
+    if (error == 0) throw failure_of_disconnect(context, "Server closed the connection");
+    if (error == ECONNRESET) throw failure_of_disconnect(context, system::message_of(error));
+    throw failure_of_socket(error);
+  }
+}
+
+/// Sends as many of `bytes` as the socket accepts without blocking, and returns the others. If `tls`
+/// is not null, it must have encrypted them. If the server has disconnected, throws a Failure with
+/// the error that the server sent before, or else with the socket's error.
+///
+/// A write through hiredis needs SIGPIPE blocked, which costs two system calls. So this function
+/// calls send() with MSG_NOSIGNAL instead.
+[[nodiscard]] inline std::string_view send_some(redisContext& context, TlsSession* tls,
+                                                IncomingReply& incoming, std::string_view bytes) {
+  if (bytes.empty()) return bytes;
+  const auto sent =
+      system::send(context.fd, bytes.data(), bytes.size(), system::no_signal | system::no_wait);
+  if (sent >= 0) return bytes.substr(static_cast<std::size_t>(sent));
+  const int error = errno;
+  if (error == EAGAIN || error == EINTR) return bytes;
+  // The server's last error can still be read although sending has failed.
+  const bool has_final_error = recv_into_reader(context, tls) > 0 &&
+                               take_reply(context, incoming) && precedes_disconnect(incoming);
+  throw has_final_error ? failure_of(incoming) : failure_of_socket(error);
+}
+
+}  // namespace redis_lock::detail
