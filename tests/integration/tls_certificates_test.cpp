@@ -25,12 +25,15 @@ TEST_F(TlsServer, OfAnotherAuthorityIsRefused) {
   const Authority stranger{"a stranger"};
   auto trusting = endpoint();
   trusting.tls->ca_file = stranger.ca_file();
-  EXPECT_THAT(refusal(trusting), AllOf(HasSubstr("lock of \"x\""), HasSubstr("certificate"),
-                                       HasSubstr("127.0.0.1"), HasSubstr("refused")));
+  EXPECT_THAT(refusal(trusting),
+              AllOf(HasSubstr("lock of \"x\""), HasSubstr("certificate"), HasSubstr("127.0.0.1"),
+                    HasSubstr("refused"), HasSubstr("ca_file must contain the authority")));
 }
 
 TEST_F(TlsServer, IsCheckedAgainstSystemAuthoritiesByDefault) {
-  EXPECT_THAT(refusal(server.endpoint()), HasSubstr("certificate"));
+  EXPECT_THAT(
+      refusal(server.endpoint()),
+      AllOf(HasSubstr("set ca_file"), HasSubstr("ca-certificates"), Not(HasSubstr("insecure"))));
   Child child{[&] {
     set_variable("SSL_CERT_FILE", authority.ca_file().c_str());
     Lock lock{server.endpoint(), "x"};
@@ -82,6 +85,27 @@ TEST_F(TlsServer, OfAnotherNameIsRefusedUnlessItIsAskedFor) {
     asked.tls->server_name = bad;
     EXPECT_THAT(refusal(asked), AllOf(HasSubstr(bad), HasSubstr("mismatch"))) << bad;
   }
+}
+
+TEST_F(TlsServer, OfAnotherNameIsRefusedWithTheNameToAskFor) {
+  const auto named = showing(authority.issue("IP:127.0.0.2,DNS:an\x1b[escape,DNS:redis.example"));
+  EXPECT_THAT(refusal(endpoint_of(named)),
+              AllOf(HasSubstr("set server_name"), HasSubstr("lists \"redis.example\")")));
+  const auto unnamed = showing(authority.issue("IP:127.0.0.2"));
+  auto asked = endpoint_of(unnamed);
+  asked.host = "localhost";
+  EXPECT_THAT(refusal(asked), AllOf(HasSubstr("set server_name"), Not(HasSubstr("lists"))));
+}
+
+TEST_F(TlsServer, ThatHasSpokenTlsIsNotSuspectedOfAnotherProtocol) {
+  auto asked = endpoint();
+  asked.connect_timeout = 1s;
+  asked.max_idle = 0;
+  Lock lock{asked, "x"};
+  ASSERT_TRUE(eventually([&] { return !error_of([&] { return lock.locked(); }); }));
+  server.pause();
+  EXPECT_THAT(message_of<Error>([&] { return lock.locked(); }),
+              AllOf(HasSubstr("no answer to the handshake"), Not(HasSubstr("speak TLS"))));
 }
 
 TEST(HostName, HasNoFinalDotInACertificate) {
@@ -136,7 +160,7 @@ TEST_F(TlsClient, IsAcceptedOnlyWithATrustedCertificate) {
                                clients_own.cert_file + "&key_file=" + clients_own.key_file));
   Authority stranger{"a stranger"};
   EXPECT_THAT(refusal(shown(stranger.issue("DNS:client"), demanding)),
-              HasSubstr("alert unknown ca"));
+              AllOf(HasSubstr("alert unknown ca"), Not(HasSubstr("set cert_file"))));
 }
 
 TEST_F(TlsClient, WithoutItsCertificateFailsImmediately) {
@@ -147,14 +171,16 @@ TEST_F(TlsClient, WithoutItsCertificateFailsImmediately) {
     EXPECT_THAT(message_of<Error>([&] { return lock.try_lock(); }),
                 HasSubstr("alert certificate required"));
   }
-  EXPECT_THAT(refusal(asked), HasSubstr("alert certificate required"));
+  EXPECT_THAT(refusal(asked), AllOf(HasSubstr("alert certificate required"),
+                                    HasSubstr("set cert_file and key_file")));
 }
 
 TEST_F(TlsClient, WithoutItsCertificateIsRefusedByTls12Too) {
   auto arguments = shows(own, authority, "yes");
   arguments.insert(arguments.end(), {"--tls-protocols", "TLSv1.2"});
   const RedisServer old{Transport::tls, arguments};
-  EXPECT_THAT(refusal(endpoint_of(old)), HasSubstr("refused by the server"));
+  EXPECT_THAT(refusal(endpoint_of(old)),
+              AllOf(HasSubstr("refused by the server"), HasSubstr("set cert_file and key_file")));
   expect_to_work(shown(clients_own, old));
 }
 
@@ -189,7 +215,8 @@ class TlsFiles : public OverTls {
 };
 
 TEST_F(TlsFiles, ThatAreMissingOrGarbageAreNamed) {
-  for (const auto& [bad, reason] : {std::pair{missing, "No such file"}, std::pair{garbage, ""}}) {
+  for (const auto& [bad, reason] :
+       {std::pair{missing, "No such file"}, std::pair{garbage, "a file in PEM format"}}) {
     const auto says = [&bad = bad, &reason = reason](const char* which) {
       return AllOf(HasSubstr(which), HasSubstr(bad), HasSubstr(reason));
     };
@@ -199,14 +226,15 @@ TEST_F(TlsFiles, ThatAreMissingOrGarbageAreNamed) {
   }
   EXPECT_THAT(complaint_about_ca(authority.folder()), HasSubstr("ca_file")) << "a folder";
   EXPECT_THAT(complaint_about_ca(file("")), HasSubstr("ca_file")) << "an empty file";
-  EXPECT_THAT(complaint_about(good.cert_file, own.key_file),
-              AllOf(HasSubstr("key_file"), HasSubstr("key values mismatch")));
+  EXPECT_THAT(
+      complaint_about(good.cert_file, own.key_file),
+      AllOf(HasSubstr("key_file"), HasSubstr("key values mismatch"), Not(HasSubstr("PEM"))));
 }
 
 TEST_F(TlsFiles, MustNotNeedAPassPhrase) {
   const auto locked_up = authority.lock_up(good);
   EXPECT_THAT(complaint_about(good.cert_file, locked_up),
-              AllOf(HasSubstr("pass phrase"), HasSubstr(locked_up)));
+              AllOf(HasSubstr("pass phrase"), HasSubstr(locked_up), Not(HasSubstr("PEM"))));
 }
 
 TEST_F(TlsFiles, AreRereadForEachConnection) {

@@ -67,7 +67,7 @@ class TlsPolicy : public OverTls {
 TEST_F(TlsPolicy, AStricterMinimumOfTheHostApplies) {
   EXPECT_EQ(error_under("MinProtocol=TLSv1.3", {"--tls-protocols", "TLSv1.3"}), "");
   EXPECT_THAT(error_under("MinProtocol=TLSv1.3", {"--tls-protocols", "TLSv1.2"}),
-              HasSubstr("protocol version"));
+              AllOf(HasSubstr("protocol version"), Not(HasSubstr("cert_file"))));
 }
 
 TEST_F(TlsPolicy, ALaxerMinimumOfTheHostDoesNotApply) {

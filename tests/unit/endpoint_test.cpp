@@ -265,6 +265,21 @@ TEST(MalformedUri, SaysThatADelimiterInThePasswordMustBeEncoded) {
     EXPECT_THAT(complaint(uri), Not(HasSubstr("percent-encoded"))) << uri;
 }
 
+TEST(MalformedUri, SaysHowToAskForTls) {
+  for (const auto* uri :
+       {"redis://h?ssl=true", "redis://h?TLS=1", "redis://h?ssl_cert_reqs=none", "redis+ssl://h",
+        "redis://h?ca_file=a", "h:6380,password=sesame,ssl=True", "redis://h:6380,ssl=true"}) {
+    EXPECT_THAT(complaint(uri), AllOf(HasSubstr("TLS needs the scheme rediss://"),
+                                      ::testing::Not(HasSubstr("sesame"))));
+  }
+  for (const auto* uri : {"redis://tls.example?colour=red", "rediss://h?ssl_cert_reqs=none"})
+    EXPECT_THAT(complaint(uri), ::testing::Not(HasSubstr("TLS")));
+  EXPECT_THAT(complaint("rediss://h?ssl=true"), HasSubstr("already asks for TLS"));
+  EXPECT_THAT(complaint("rediss://h/#insecure"),
+              AllOf(HasSubstr("insecure=true"), ::testing::Not(HasSubstr("%23"))));
+  EXPECT_THAT(complaint("rediss://h/#other"), HasSubstr("%23"));
+}
+
 TEST(MalformedUri, HasAValueInQuotes) {
   for (const auto& uri : uris_before_free_text()) {
     for (const auto& [value, escaped] : Uris{{"\"s3cr3t\"", "%22"},

@@ -3,6 +3,7 @@
 // Implements Endpoint::parse() and Endpoint::from_env(), which endpoint.hpp declares.
 
 #include <algorithm>
+#include <array>
 #include <charconv>
 #include <chrono>
 #include <cstddef>
@@ -46,8 +47,7 @@ class UriParser {
     const auto path = split_off(rest, '/');
     const auto authority = read_credentials(rest);
     for (const auto part : {authority, path, query}) {
-      if (part.find('#') != part.npos)
-        fail("a '#' begins a fragment, which has no meaning here: write it as %23");
+      refuse_fragment(part);
       refuse_invisible(part);
     }
     const auto database = read_servers(kind, authority, path);
@@ -122,7 +122,29 @@ class UriParser {
   [[noreturn]] void fail(std::string reason) const {
     if (may_have_delimiter_in_password())
       reason += "; a '/' or '?' in the password must be percent-encoded, as %2F or %3F";
+    if (!endpoint_.tls && asks_for_tls())
+      reason += "; TLS needs the scheme rediss://, as in rediss://:password@host:6380";
     throw MalformedUri{without_secrets(), reason};
+  }
+
+  /// Returns whether the URI seems to ask for TLS by other means than a known scheme: with one of
+  /// our parameters for TLS, or in the way of another client.
+  [[nodiscard]] bool asks_for_tls() const {
+    constexpr std::array signs{
+        "ssl://",       "tls://",   "ssl=",       "tls=",      "ssl_",         "tls_",
+        "skip_verify=", "ca_file=", "cert_file=", "key_file=", "server_name=", "insecure"};
+    return std::any_of(signs.begin(), signs.end(),
+                       [this](const char* sign) { return contains_in_any_case(uri_, sign); });
+  }
+
+  /// Throws MalformedUri if `part` contains a '#'. Some clients skip the check of the certificate
+  /// if the fragment is "insecure".
+  void refuse_fragment(std::string_view part) const {
+    const auto at = part.find('#');
+    if (at == part.npos) return;
+    fail(std::string{"a '#' begins a fragment, which has no meaning here: "} +
+         (part.substr(at) == "#insecure" ? "write the parameter ?insecure=true"
+                                         : "write it as %23"));
   }
 
   /// Returns whether the URI may have a password with an unencoded '/' or '?', as in
@@ -311,8 +333,10 @@ class UriParser {
       if (found == known.end()) {
         std::string names;
         for (const auto& each : known) names.append(names.empty() ? "" : ", ").append(each.name);
+        const bool repeats_scheme = endpoint_.tls && (name == "ssl" || name == "tls");
         fail("unknown parameter: number " + std::to_string(position) + " behind the '?'" +
-             quote_name_if_safe(name, value.data() != nullptr) + "; known are " + names);
+             quote_name_if_safe(name, value.data() != nullptr) + "; known are " + names +
+             (repeats_scheme ? "; rediss:// already asks for TLS, so leave it out" : ""));
       }
       if (found->text_field || name == "namespace") {
         refuse_quoted_value(name, value);
