@@ -42,6 +42,40 @@ TEST_F(TlsServer, IsCheckedAgainstSystemAuthoritiesByDefault) {
   EXPECT_EQ(child.exit_code(), 0);
 }
 
+/// Returns an authority whose certificate `root` has signed, and which is valid for `days`.
+std::unique_ptr<Authority> intermediate_of(const Authority& root, const std::string& name,
+                                           int days = 1) {
+  auto made = std::make_unique<Authority>(name);
+  const auto command = "cd " + made->folder() +
+                       " && mv ca.crt own.crt && openssl x509 -in own.crt" + " -clrext -CA " +
+                       root.ca_file() + " -CAkey " + root.folder() + "/ca.key" +
+                       " -extfile extensions -out ca.crt 2>log -days " + std::to_string(days);
+  std::ofstream{made->folder() + "/extensions"} << "basicConstraints=critical,CA:TRUE\n";
+  EXPECT_EQ(std::system(command.c_str()), 0);
+  return made;
+}
+
+TEST_F(TlsServer, IsAcceptedIfOnlyItsIntermediateAuthorityIsTrusted) {
+  const auto issuer = intermediate_of(authority, "issuer");
+  const auto trusting = [](const Authority& trusted, const RedisServer& at) {
+    auto asked = at.endpoint();
+    asked.tls->ca_file = trusted.ca_file();
+    asked.connect_timeout = 5s;
+    return asked;
+  };
+  const auto valid = showing(issuer->issue("IP:127.0.0.1"));
+  expect_to_work(trusting(*issuer, valid));
+  EXPECT_THAT(refusal(trusting(*intermediate_of(authority, "sibling"), valid)),
+              HasSubstr("ca_file must contain"));
+  EXPECT_THAT(refusal(trusting(*issuer, showing(issuer->issue("IP:127.0.0.2")))),
+              HasSubstr("mismatch"));
+  EXPECT_THAT(refusal(trusting(*issuer, showing(issuer->issue("IP:127.0.0.1", -1h)))),
+              HasSubstr("expired"));
+  const auto expired = intermediate_of(authority, "expired", 0);
+  EXPECT_THAT(refusal(trusting(*expired, showing(expired->issue("IP:127.0.0.1")))),
+              HasSubstr("expired"));
+}
+
 TEST_F(TlsServer, ExpiredForAWhileCostsNoLock) {
   const auto expired = authority.issue("DNS:localhost,IP:127.0.0.1", -1h);
   const auto show_to_new_connections = [&](const Certificate& certificate) {
