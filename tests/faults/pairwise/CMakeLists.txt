@@ -6,6 +6,10 @@ if(NOT ASIO_INCLUDE_DIR)
   redis_lock_left_out("the trials" "Asio (Debian: libasio-dev)")
   return()
 endif()
+if(NOT TARGET redis_lock::compiled_tls)
+  redis_lock_left_out("the trials" "OpenSSL (Debian: libssl-dev)")
+  return()
+endif()
 
 # Only the preset gcc builds the program by default. run.sh also builds it with the sanitizers.
 set(optional EXCLUDE_FROM_ALL)
@@ -16,7 +20,7 @@ add_executable(redis_lock_trial ${optional} trial.cpp)
 set_target_properties(redis_lock_trial PROPERTIES
   OUTPUT_NAME trial CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_trial PRIVATE
-  redis_lock::compiled redis_lock_warnings redis_lock_test_support ${CMAKE_DL_LIBS})
+  redis_lock::compiled_tls redis_lock_warnings redis_lock_test_support ${CMAKE_DL_LIBS})
 if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # clang 14 emits invalid assembly for coroutines
   target_compile_options(redis_lock_trial PRIVATE -fno-sanitize=function)
 endif()

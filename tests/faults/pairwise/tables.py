@@ -8,6 +8,8 @@ import random
 
 FACTORS = {  # The first value of each factor is its usual one.
     'servers': ['one', 'quorum', 'sentinel', 'cluster'],
+    # tls: the library, the servers and the sentinels use TLS for all their connections.
+    'transport': ['plain', 'tls'],
     # The round-trip time to the servers in ms, and whether it grows at random by up to a half.
     'far': ['0', '20', '100', '200'],
     'jitter': ['no', 'yes'],

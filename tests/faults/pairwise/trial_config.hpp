@@ -4,6 +4,7 @@
 #include <array>
 #include <atomic>
 #include <chrono>
+#include <cstdint>
 #include <cstdio>
 #include <fstream>
 #include <map>
@@ -53,7 +54,8 @@ struct TrialConfig {
                     guard = factor("guard", "kept"), home = factor("home", "scope"),
                     order = factor("order", "locks"), end = factor("end", "rest"),
                     trouble = factor("trouble", "none");
-  const bool knows_scripts = factor("scripts", "known") == "known",
+  const bool has_tls = factor("transport", "plain") == "tls",
+             knows_scripts = factor("scripts", "known") == "known",
              has_jitter = factor("jitter", "no") == "yes",
              holds_another = factor("also", "nothing") == "holds",
              has_long_line = factor("line", "short") == "long",
@@ -71,6 +73,9 @@ struct TrialConfig {
   /// The number of simultaneous waits. Waits for one lock hold it in turn, so at most 10 are used.
   const int many = names == "own" ? number("many", 1) : std::min(number("many", 1), 10);
   const int nodes = is_quorum ? 3 : 1;  ///< the number of Clients that a lock needs
+  /// The port at which each server accepts the trial's own clients, which have no TLS. The library
+  /// knows only the port 6379, so with transport=tls it cannot reach a server without TLS.
+  const std::uint16_t plain_port = has_tls ? 6380 : 6379;
   /// The time that a shared CPU may need to serve each of 1,500 waits once. Zero with fewer waits.
   const milliseconds burst_time = many > 40 ? 2ms * many : 0ms;
 
@@ -176,21 +181,23 @@ struct TrialConfig {
   /// Returns the IP address of a sentinel, which is as distant as the server of the same number.
   [[nodiscard]] std::string sentinel(int number) const { return address(number) + "1"; }
 
-  /// Returns the URI of one server, for a direct connection.
+  /// Returns the URI of one server, for the trial's own clients.
   [[nodiscard]] std::string uri_of_server(int server) const {
-    return "redis://" + user() + address(server);
+    return "redis://" + user() + address(server) + ':' + std::to_string(plain_port);
   }
   /// Returns the URI that the program uses. `node` selects the node of a quorum, and is otherwise
   /// 0.
   [[nodiscard]] std::string uri(int node) const {
-    auto uri = uri_of_server(node);
+    const std::string scheme = has_tls ? "rediss" : "redis";
+    auto uri = scheme + "://" + user() + address(node);
     if (is_sentinel)
-      uri = "redis+sentinel://" + user() + sentinel(0) + ',' + sentinel(1) + ',' + sentinel(2) +
+      uri = scheme + "+sentinel://" + user() + sentinel(0) + ',' + sentinel(1) + ',' + sentinel(2) +
             "/fleet";
     // A cluster's URI names only the first server. If that server is stale, it also names a second.
     if (is_cluster)
-      uri = "redis+cluster://" + user() + address(0) + (is_stale ? ',' + address(1) : "");
+      uri = scheme + "+cluster://" + user() + address(0) + (is_stale ? ',' + address(1) : "");
     uri += is_sentinel || is_cluster ? "?retry_for=12s" : "?retry_for=5s";
+    if (has_tls) uri += "&ca_file=" + factor("ca_file", "");  // the supervisor passes that file
     if (setup == "name") uri += "&client_name=trial";
     if (option == "short_timeout")
       uri += "&command_timeout=" + std::to_string((3 * trip + 150ms).count()) + "ms";
