@@ -2,7 +2,7 @@
 # subdirectory of another project, CMake 3.24 and later find the package from anywhere in that
 # project. Earlier versions find an installed copy, which then reuses the existing targets.
 set(package_files "")
-foreach(name IN ITEMS redis_lock-config Findhiredis atomic tls compiled)
+foreach(name IN ITEMS redis_lock-config Findhiredis atomic tls openssl_links compiled)
   configure_file(cmake/${name}.cmake ${name}.cmake COPYONLY)
   list(APPEND package_files "${PROJECT_BINARY_DIR}/${name}.cmake")
 endforeach()

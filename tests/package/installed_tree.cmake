@@ -3,7 +3,8 @@ cmake_minimum_required(VERSION 3.22)
 
 set(source_dir ${CMAKE_CURRENT_LIST_DIR}/../..)
 file(GLOB_RECURSE expected RELATIVE ${source_dir} ${source_dir}/include/*)
-foreach(name IN ITEMS redis_lock-config redis_lock-config-version redis_lock-targets Findhiredis atomic tls compiled)
+foreach(name IN ITEMS redis_lock-config redis_lock-config-version redis_lock-targets Findhiredis atomic tls
+    openssl_links compiled)
   list(APPEND expected share/cmake/redis_lock/${name}.cmake)
 endforeach()
 list(APPEND expected share/pkgconfig/redis_lock.pc share/pkgconfig/redis_lock_compiled.pc)

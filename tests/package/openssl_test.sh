@@ -44,6 +44,10 @@ mkdir -p "$work"
 expect_tls_off "an OpenSSL that this build can link" -DCMAKE_EXE_LINKER_FLAGS=-static
 expect_cmake_says "TLS is on, with OpenSSL" -DCMAKE_EXE_LINKER_FLAGS=
 
+# A success is not reused for other flags.
+expect_tls_off "an OpenSSL that this build can link" -DCMAKE_EXE_LINKER_FLAGS_DEBUG=-static
+expect_cmake_says "TLS is on, with OpenSSL" -DCMAKE_EXE_LINKER_FLAGS_DEBUG=
+
 # Only the library without TLS is built.
 ar rc "$build/libredis_lock_compiled_debug.a"
 expect_words "$(install_library)" "Left out: the compiled library with TLS"
