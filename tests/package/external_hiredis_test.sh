@@ -94,6 +94,12 @@ expect_program "$documented" 'find_package(redis_lock REQUIRED)' 'find_package(r
 # The external project may have another name, and the imported target may be called hiredis.
 expect_program "${renamed//hiredis::hiredis/hiredis}" "$as_folder"
 
+# The target may be an interface library whose include directory is SYSTEM.
+expect_program "${renamed%%add_library*}" 'add_library(hiredis INTERFACE)' \
+  "target_include_directories(hiredis SYSTEM INTERFACE \"$build/hiredis/include\")" \
+  "target_link_libraries(hiredis INTERFACE \"$build/hiredis/lib/libhiredis.a\")" \
+  'add_dependencies(hiredis my_hiredis)' "$as_folder"
+
 # redis_lock can be installed, and configured again when the headers exist.
 expect_program "$documented" 'set(REDIS_LOCK_INSTALL ON)' "$as_folder"
 cmake --install "$build" --prefix "$work/prefix" >/dev/null
