@@ -66,6 +66,7 @@ if grep -q 'CPACK_COMPONENTS_ALL ".*command' "$build/CPackConfig.cmake"; then
   expect_field "${packages[0]}" Section admin
   dpkg-deb -f "${packages[0]}" Depends | grep 'libhiredis' || fail "redis-lock does not depend on libhiredis"
   ((!has_tls)) || dpkg-deb -f "${packages[0]}" Depends | grep 'libssl' || fail "redis-lock does not depend on libssl"
+  ((!has_tls)) || expect_field "${packages[0]}" Recommends ca-certificates
   dpkg-deb -x "${packages[0]}" "$work/command"
   expect_files "$work/command/usr" bin/redis-lock share/man/man1/redis-lock.1.gz \
     share/{bash-completion/completions/redis-lock,zsh/vendor-completions/_redis-lock,fish/vendor_completions.d/redis-lock.fish} \
