@@ -16,6 +16,7 @@
 
 #include <redis_lock/endpoint.hpp>
 
+#include "encryption.hpp"
 #include "resp.hpp"
 #include "service.hpp"
 
@@ -27,19 +28,6 @@ enum class Fault {
   lose_reply,            ///< it runs; the connection is closed instead of the reply
   lose_reply_and_stall,  ///< it runs; the connection stays open, but delivers no more replies
   cut_reply              ///< it runs; half of the reply comes, then the connection is closed
-};
-
-/// The server's side of one encrypted connection, without I/O. proxy_tls.hpp implements it, so that
-/// only the tests of TLS need OpenSSL.
-class Encryption {
- public:
-  virtual ~Encryption() = default;
-
-  /// Decrypts `received`, and appends the result to `plain`. Returns the bytes with which the
-  /// handshake continues, which may be empty. Returns nothing if the connection must be closed.
-  [[nodiscard]] virtual std::optional<std::string> decrypt(const std::string& received,
-                                                           std::string& plain) = 0;
-  [[nodiscard]] virtual std::string encrypt(const std::string& plain) = 0;
 };
 
 /// A relay between a client and a real server, which breaks what a test wants broken. Commands and
@@ -58,7 +46,7 @@ class Proxy : public Service {
 
   /// Makes the proxy accept only TLS, with an Encryption from `make` for each connection. The
   /// server still gets plain commands. Call this function before other threads use the proxy.
-  void terminate_tls(const std::function<std::unique_ptr<Encryption>()>& make) {
+  void terminate_tls(const MakeEncryption& make) {
     endpoint_.tls.emplace();
     set(make_encryption_, make);
   }
@@ -415,7 +403,7 @@ class Proxy : public Service {
 
   mutable std::mutex mutex_;  // guards all below
   redis_lock::Endpoint server_;
-  std::function<std::unique_ptr<Encryption>()> make_encryption_;  // null without TLS
+  MakeEncryption make_encryption_;  // null without TLS
   std::list<Link> links_;
   std::deque<PlannedFault> faults_;
   std::map<std::string, int> seen_;
