@@ -17,7 +17,7 @@ version=14  # Debian 12
 source tests/support/common.sh
 install_missing clang-format clang-tidy libhiredis-dev libasio-dev libgtest-dev libgmock-dev \
   catch2 libboost-dev libcli11-dev libcpp-httplib-dev libseccomp-dev libsqlite3-dev \
-  nlohmann-json3-dev mypy flake8 shellcheck
+  libssl-dev nlohmann-json3-dev mypy flake8 shellcheck
 
 # of_version <program>: prints the command that runs the expected version of the program.
 of_version() {
@@ -108,9 +108,10 @@ tidy() {
   }
 }
 
-# Each program and test is checked alone, without the headers that it includes. The macros through
-# which CMake passes paths to the tests get empty values. One loop for each processor runs in the
-# background, while the headers are checked.
+# Each program and test is checked alone, without the headers that it includes. A file that names
+# REDIS_LOCK_TLS is checked without and with that macro. The macros through which CMake passes paths
+# to the tests get empty values. One loop for each processor runs in the background, while the
+# headers are checked.
 heading "clang-tidy"
 mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' tests | sed 's/\(.*\)=.*/-D\1=""/' | sort -u)
 processors=$(nproc) loops=()
@@ -120,8 +121,10 @@ for ((first = 0; first < processors; ++first)); do
     if [[ ${sources[index]} == tests/* ]]; then  # these checks give only noise in tests
       checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
     fi
-    tidy --checks="$checks" --header-filter='^$' "${sources[index]}" \
-      -- -xc++ -std=c++20 -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
+    arguments=(--checks="$checks" --header-filter='^$' "${sources[index]}"
+      -- -xc++ -std=c++20 -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}")
+    tidy "${arguments[@]}"
+    if grep -q REDIS_LOCK_TLS "${sources[index]}"; then tidy "${arguments[@]}" -DREDIS_LOCK_TLS; fi
   done &
   loops+=($!)
 done
@@ -133,7 +136,10 @@ done
   sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
 status=0
 tidy --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
-  -- -std=c++20 -Iinclude || status=$?
+  -- -std=c++20 -Iinclude -DREDIS_LOCK_TLS || status=$?
+# Only the headers that name REDIS_LOCK_TLS have other code without that macro.
+grep -rl REDIS_LOCK_TLS include | sort | sed 's|^include/\(.*\)|#include <\1>|' >"$folder/without_tls.cpp"
+tidy "$folder/without_tls.cpp" -- -std=c++20 -Iinclude || status=$?
 for loop in "${loops[@]}"; do wait "$loop" || status=$?; done
 ((status == 0))
 echo "clean"
