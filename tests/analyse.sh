@@ -9,9 +9,10 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/support/common.sh
 source tests/support/common.sh
-install_missing clang-tidy libhiredis-dev
+install_missing clang-tidy libhiredis-dev libssl-dev
 
-# analyse <header>: analyses one header, in a copy of the library.
+# analyse <header>: analyses one header, in a copy of the library. A header that names REDIS_LOCK_TLS
+# is analysed with and without that macro, and every other header only with it.
 #
 # The analyser follows only those paths that begin in the main file, so the header must be that
 # file. It skips templates that are not instantiated, so the copy of a header with templates ends
@@ -19,7 +20,7 @@ install_missing clang-tidy libhiredis-dev
 # if that caller took only one of its branches. So each function is analysed alone too, with a
 # smaller budget of nodes.
 analyse() {
-  local copy status=0
+  local copy form forms=(-DREDIS_LOCK_TLS) status=0
   local options=(-Xclang -analyzer-inlining-mode=all -Xclang -analyzer-config -Xclang max-nodes=50000)
   copy=$(mktemp -d)
   cp -r include "$copy"
@@ -27,8 +28,11 @@ analyse() {
     echo '#include <redis_lock/src.hpp>' >>"$copy/$1"
     options+=(-DREDIS_LOCK_SEPARATE_COMPILATION)
   fi
-  clang-tidy --quiet --config="{Checks: '-*,clang-analyzer-*', WarningsAsErrors: '*'}" "$copy/$1" \
-    -- -std=c++20 -I"$copy/include" "${options[@]}" >"$copy/log" 2>&1 || status=1
+  if grep -q REDIS_LOCK_TLS "$1"; then forms+=(-UREDIS_LOCK_TLS); fi
+  for form in "${forms[@]}"; do
+    clang-tidy --quiet --config="{Checks: '-*,clang-analyzer-*', WarningsAsErrors: '*'}" "$copy/$1" \
+      -- -std=c++20 -I"$copy/include" "$form" "${options[@]}" >>"$copy/log" 2>&1 || status=1
+  done
   if ((status == 0)); then echo "$1: clean"; else sed "s|$copy/||" "$copy/log"; fi
   rm -r "$copy"
   return $status

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Measures how much of include/ the unit, integration, fault and conformance tests cover:
 #   tests/coverage.sh          builds them without optimisation in build/coverage, runs them, and reports
+# The library is built with TLS, so the report lacks the few stubs that replace TLS in other builds.
 # The script fails if a test fails, or if line coverage is below 95 %. Branch coverage is only
 # reported. It counts only lines with a condition, because the compiler adds branches for exceptions
 # to nearly every call. The detailed report is build/coverage/report/index.html.
@@ -11,7 +12,8 @@ least_lines=95
 build=build/coverage
 test_targets=(redis_lock_unit_test redis_lock_integration_test redis_lock_cxx20_test
   redis_lock_no_thread_test redis_lock_faults_test redis_lock_connect_test redis_lock_suspension_test
-  redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test redis_lock_system_calls_test)
+  redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test redis_lock_system_calls_test
+  redis_lock_tls_test)
 source tests/support/common.sh
 
 install_missing "${test_packages[@]}" gcovr
@@ -20,7 +22,8 @@ mkdir -p "$build"
 g++ -c -o "$build/coverage_exit.o" tests/support/coverage_exit.cpp
 cmake -S . -B "$build" -G Ninja -D CMAKE_CXX_COMPILER=g++ -D CMAKE_BUILD_TYPE=Debug \
   -D CMAKE_CXX_FLAGS="--coverage -fprofile-update=atomic -O0" -D CMAKE_CXX_FLAGS_DEBUG= \
-  -D CMAKE_EXE_LINKER_FLAGS="-Wl,--wrap=_exit $PWD/$build/coverage_exit.o" -D REDIS_LOCK_BUILD_EXAMPLES=OFF
+  -D CMAKE_EXE_LINKER_FLAGS="-Wl,--wrap=_exit $PWD/$build/coverage_exit.o" -D REDIS_LOCK_BUILD_EXAMPLES=OFF \
+  -D REDIS_LOCK_TEST_LINK=redis_lock::tls
 cmake --build "$build" --target "${test_targets[@]}"
 
 heading "Test"
@@ -33,7 +36,7 @@ mkdir -p "$build/report"
 decision='\b(if|for|while|switch|case)\b|\?|&&|\|\|'
 gcovr --root . --object-directory "$build" --filter include/ -j "$(nproc)" \
   --exclude-throw-branches --exclude-branches-by-pattern "^(?!.*($decision)).*\$" \
-  --html-details "$build/report/index.html" --json "$build/report/coverage.json" "$build/tests"
+  --html-details "$build/report/index.html" --json "$build/report/coverage.json" "$build"
 from_report=(gcovr --root . --add-tracefile "$build/report/coverage.json" --filter include/)
 "${from_report[@]}" --branches
 "${from_report[@]}" --fail-under-line "$least_lines" --print-summary
