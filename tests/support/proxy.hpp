@@ -19,6 +19,7 @@
 #include "encryption.hpp"
 #include "resp.hpp"
 #include "service.hpp"
+#include "shared_tls.hpp"
 
 namespace redis_lock_test {
 
@@ -36,7 +37,8 @@ enum class Fault {
 class Proxy : public Service {
  public:
   explicit Proxy(redis_lock::Endpoint server, Transport transport = any_transport)
-      : Service(transport), server_(std::move(server)) {
+      : Service(transport, /*can_encrypt=*/true), server_(std::move(server)) {
+    if (is_tls_forced()) make_encryption_ = encryption_with(SharedTls::get().files().certificate);
     endpoint_.username = server_.username;
     endpoint_.password = server_.password;
     system::set_blocking(listener_.get(), false);
@@ -255,7 +257,7 @@ class Proxy : public Service {
       if (!client.is_open()) return;
       system::set_blocking(client.get(), false);
       if (refusing_) continue;
-      const auto target = server_;
+      const auto target = for_plain_client(server_);
       lock.unlock();
       auto server = connect_to(target);
       lock.lock();

@@ -21,6 +21,7 @@
 #include <redis_lock/endpoint.hpp>
 
 #include "least_rights.hpp"
+#include "shared_tls.hpp"
 #include "socket.hpp"
 
 namespace redis_lock_test {
@@ -89,7 +90,8 @@ inline Context connect_hiredis(const redis_lock::Endpoint& endpoint) {
 class Redis {
  public:
   explicit Redis(const std::string& uri) : Redis(redis_lock::Endpoint::parse(uri)) {}
-  explicit Redis(redis_lock::Endpoint endpoint) : endpoint_(with_all_rights(std::move(endpoint))) {}
+  explicit Redis(redis_lock::Endpoint endpoint)
+      : endpoint_(with_all_rights(for_plain_client(std::move(endpoint)))) {}
 
   /// Sends one command, arguments with their lengths. Throws std::runtime_error if the connection
   /// fails or the reply is an error, so that no test runs without a fault that it meant to set up.

@@ -12,6 +12,7 @@
 #include "least_rights.hpp"
 #include "redis.hpp"
 #include "server_process.hpp"
+#include "shared_tls.hpp"
 #include "socket.hpp"
 
 namespace redis_lock_test {
@@ -36,6 +37,7 @@ inline constexpr auto any_transport = Transport::unix_socket;
 ///
 /// The environment variable REDIS_LOCK_TEST_SERVER names another program than redis-server. With
 /// REDIS_LOCK_TEST_ACL, endpoint() and uri() name a user of the least rights: see least_rights.hpp.
+/// With REDIS_LOCK_TEST_TLS, they name a port with TLS: see is_tls_forced().
 class RedisServer : public ServerProcess {
  public:
   /// `arguments` are passed to the server, for example {"--requirepass", "secret"}. With TLS, they
@@ -50,6 +52,10 @@ class RedisServer : public ServerProcess {
       arguments_.insert(arguments_.end(), words.begin(), words.end());
       endpoint_.username = least_user;
       endpoint_.password = least_password;
+    }
+    if (is_tls_forced()) {
+      start_with_shared_tls();
+      return;
     }
     if (transport == Transport::unix_socket) endpoint_.unix_socket = folder_.path() + "/socket";
     if (transport == Transport::tls) endpoint_.tls.emplace();
@@ -70,7 +76,7 @@ class RedisServer : public ServerProcess {
 
   /// Returns the Unix socket of a TLS server, for the test's own client, which has no TLS.
   [[nodiscard]] redis_lock::Endpoint without_tls() const {
-    auto endpoint = endpoint_;
+    auto endpoint = for_plain_client(endpoint_);
     if (std::exchange(endpoint.tls, std::nullopt))
       endpoint.unix_socket = folder_.path() + "/socket";
     return endpoint;
@@ -95,6 +101,17 @@ class RedisServer : public ServerProcess {
   }
 
  private:
+  void start_with_shared_tls() {
+    auto& shared = SharedTls::get();
+    const auto words = shared.files().arguments();
+    arguments_.insert(arguments_.end(), words.begin(), words.end());
+    shared.apply_to(endpoint_);
+    despite_taken_ports([&] {
+      endpoint_.port = shared.next_port();
+      start();
+    });
+  }
+
   void start() {
     const auto log = folder_.path() + "/log";
     const auto own = without_tls();
@@ -119,9 +136,10 @@ class RedisServer : public ServerProcess {
 
 /// Returns the URI of the server that tests share: REDIS_LOCK_TEST_URL, or a private server that
 /// lives as long as the process. It may reply late on a busy machine. Make the first call in the
-/// main thread: see RedisServer.
+/// main thread: see RedisServer. REDIS_LOCK_TEST_TLS overrides REDIS_LOCK_TEST_URL.
 inline std::string test_uri() {
-  if (const char* const url = std::getenv("REDIS_LOCK_TEST_URL")) return url;
+  const char* const url = std::getenv("REDIS_LOCK_TEST_URL");
+  if (url != nullptr && !is_tls_forced()) return url;
   static const RedisServer server;
   return server.uri("command_timeout=5s");
 }

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <atomic>
+#include <stdexcept>
 #include <string>
 #include <thread>
 #include <utility>
@@ -10,6 +11,7 @@
 #include <redis_lock/endpoint.hpp>
 
 #include "redis_server.hpp"
+#include "shared_tls.hpp"
 #include "socket.hpp"
 
 namespace redis_lock_test {
@@ -30,10 +32,18 @@ class Service {
   [[nodiscard]] int accepted() const { return accepted_; }
 
  protected:
-  explicit Service(Transport transport) {
+  /// With REDIS_LOCK_TEST_TLS, throws unless the derived class `can_encrypt`, because the test
+  /// would otherwise pass on a plain socket.
+  explicit Service(Transport transport, bool can_encrypt = false) {
     endpoint_.port = 0;
-    if (transport == Transport::unix_socket) endpoint_.unix_socket = folder_.path() + "/socket";
-    if (transport == Transport::own_address) endpoint_.host = own_address();
+    if (is_tls_forced()) {
+      if (!can_encrypt) throw std::runtime_error("REDIS_LOCK_TEST_TLS: this fixture has no TLS");
+      SharedTls::get().apply_to(endpoint_);
+    } else if (transport == Transport::unix_socket) {
+      endpoint_.unix_socket = folder_.path() + "/socket";
+    } else if (transport == Transport::own_address) {
+      endpoint_.host = own_address();
+    }
     listener_ = listen_at(endpoint_);
   }
   ~Service() = default;

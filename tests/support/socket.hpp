@@ -56,6 +56,10 @@ class Socket {
   pid_t owner_ = ::getpid();
 };
 
+/// Returns whether REDIS_LOCK_TEST_TLS is set. Each RedisServer and each Proxy then offers the
+/// library only TLS, whatever transport the test has asked for.
+inline bool is_tls_forced() { return std::getenv("REDIS_LOCK_TEST_TLS") != nullptr; }
+
 /// The path or host:port of an endpoint, as errors name it.
 inline std::string address_of(const redis_lock::Endpoint& endpoint) {
   if (!endpoint.unix_socket.empty()) return endpoint.unix_socket;
@@ -65,7 +69,9 @@ inline std::string address_of(const redis_lock::Endpoint& endpoint) {
 /// Returns the URI of an endpoint, with a `user` such as "name:password", and `parameters` such as
 /// "max_idle=0&…".
 inline std::string uri_of(const redis_lock::Endpoint& endpoint, const std::string& user,
-                          const std::string& parameters) {
+                          std::string parameters) {
+  if (is_tls_forced() && endpoint.tls)
+    parameters += (parameters.empty() ? "ca_file=" : "&ca_file=") + endpoint.tls->ca_file;
   const auto* const scheme = !endpoint.unix_socket.empty() ? "unix://"
                              : endpoint.tls                ? "rediss://"
                                                            : "redis://";
