@@ -1,7 +1,10 @@
 // Threads that are cancelled by pthread_cancel() in the middle of an operation.
 
+#include <fcntl.h>
 #include <pthread.h>
+#include <unistd.h>
 
+#include <csignal>
 #include <random>
 
 #include "role_fault.hpp"
@@ -188,6 +191,73 @@ TEST_F(CancelledThread, KeepsTheLockUsableWheneverItIsCancelled) {
     lock.lock();
     return true;
   });
+}
+
+/// A thread that is cancelled when the bytes of a guarded write have left, but the system call has
+/// not returned. The connection's next user must neither send those bytes again, nor get their reply.
+///
+/// A cancellation at a random time rarely meets that moment. So the arrival of the bytes at the
+/// proxy raises SIGIO in the sending thread, and the handler cancels that thread.
+class CancelledThreadThatWrites : public OnOwnServer {
+ protected:
+  static constexpr int rounds = 10;
+
+  void TearDown() override {
+    std::signal(SIGIO, former_handler_);
+    for (const auto& runs : redis.command("HVALS", "runs").elements)
+      ASSERT_EQ(runs.text, "1") << "a write has run more than once";
+  }
+
+  /// Makes a write with a new number, whose runs Redis counts.
+  void write() {
+    const auto number = std::to_string(++writes_);
+    constexpr auto script = "redis.call('HINCRBY', KEYS[1], ARGV[1], 1) return ARGV[1]";
+    EXPECT_EQ(lock.guarded_eval(script, {"runs"}, {number}).text, number) << "another reply";
+  }
+
+  /// Makes a write that opens a connection, and then one during which this thread is cancelled.
+  void write_until_cancelled() {
+    write();
+    const f_owner_ex this_thread{F_OWNER_TID, ::gettid()};
+    proxy.for_each_client([&](int socket) {
+      ::fcntl(socket, F_SETOWN_EX, &this_thread);
+      ::fcntl(socket, F_SETFL, O_NONBLOCK | O_ASYNC);
+    });
+    write();
+    ::pthread_testcancel();
+  }
+
+  Proxy proxy{server.endpoint()};
+  /// A guarded script is never retried, so a working server must not miss the timeouts.
+  Lock lock{proxy.uri("connect_timeout=10s&command_timeout=10s"), name, leased_for(600s)};
+
+ private:
+  const sighandler_t former_handler_ =
+      std::signal(SIGIO, [](int) { ::pthread_cancel(::pthread_self()); });
+  int writes_ = 0;
+};
+
+TEST_F(CancelledThreadThatWrites, DoesNotDisturbTheHolder) {
+  lock.lock();
+  for (int round = 0; round < rounds; ++round) {
+    CancellableThread thread{[this] { write_until_cancelled(); }};
+    ASSERT_TRUE(thread.join());
+    write();
+    lock.extend();
+    expect_owned(lock);
+  }
+  release(lock);
+}
+
+TEST_F(CancelledThreadThatWrites, ReleasesTheLockOfItsGuard) {
+  for (int round = 0; round < rounds; ++round) {
+    CancellableThread thread{[this] {
+      const std::lock_guard guard{lock};
+      write_until_cancelled();
+    }};
+    ASSERT_TRUE(thread.join());
+    ASSERT_FALSE(redis.exists(key)) << round;
+  }
 }
 
 TEST(CancelledThreadOfAQuorumLock, KeepsTheLockUsableWheneverItIsCancelled) {

@@ -143,6 +143,13 @@ class Proxy : public Service {
     return links_.size();
   }
 
+  /// Calls `function(system::Socket)` with the proxy's end of each open client connection.
+  template <class Function>
+  void for_each_client(const Function& function) const {
+    const std::lock_guard lock{mutex_};
+    for (const auto& link : links_) function(link.client.get());
+  }
+
   /// Commands of that name (in upper case; empty: of any) that clients have sent so far.
   [[nodiscard]] int seen(const std::string& command = {}) const {
     const std::lock_guard lock{mutex_};
