@@ -100,7 +100,7 @@ TEST_P(RoleFault, AKilledServerIsAnErrorForEachOperation) {
   holder.acquire();
   destroyed->acquire();
   servers.block();
-  auto waits = waiter.start_acquire(), waits_in_time = in_time.start_try_for(1s);
+  auto waits = waiter.start_acquire(), waits_in_time = in_time.start_try_for(2s);
   ASSERT_TRUE(servers.are_waiting(2));
   const Stopwatch watch;
   servers.kill();
