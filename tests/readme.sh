@@ -2,7 +2,7 @@
 # Pastes the README's commands and its program on a bare Debian 12, as a new user does, and prints how long each takes:
 #   tests/readme.sh            all but tests/run.sh
 #   tests/readme.sh --tests    with tests/run.sh, which takes several minutes more
-#   tests/readme.sh --tls      only the commands under "TLS" in docs/install.md, which otherwise come first
+#   tests/readme.sh --tls      only the commands at the top of docs/tls.md, which otherwise come first
 # Then it installs the command as docs/install.md says. Finally it replaces all that by the packages of
 # cmake/packaging/README.md, and runs the program and the command again.
 # As root. It tests what is committed. The system is made by debootstrap from the mirror that this machine's apt uses.
@@ -79,7 +79,7 @@ start_afresh() {
   echo PWD=/root/redis_lock >"$system/tmp/variables"
 }
 
-# Starts the server that the URI in docs/install.md names. Its certificate is among the system's
+# Starts the server that the URI in docs/tls.md names. Its certificate is among the system's
 # authorities as soon as ca-certificates is installed.
 start_managed_redis() {
   local certificate=$system/usr/local/share/ca-certificates/redis.crt
@@ -104,7 +104,7 @@ times=()
 start_afresh
 start_managed_redis
 block README.md cpp 3 | sed 's|"redis://localhost"|redis_lock::Endpoint::from_env()|' >"$system/root/redis_lock/report.cpp"
-paste_block docs/install.md 6
+paste_block docs/tls.md 1
 for name in rebuild-index nightly-report; do
   grep -rq "^lock:$name" "$systems"/appendonly* || { echo "$name was not locked over TLS" >&2; exit 1; }
 done

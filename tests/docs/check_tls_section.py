@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the commands under "TLS" in docs/install.md lead to locks over TLS.
+"""Checks that the commands under "Build and connect" in docs/tls.md lead to locks over TLS.
 
 check_tls_section.py <cmake> <build folder>
 
@@ -55,7 +55,7 @@ def main(cmake: str, build: str) -> None:
     with tempfile.TemporaryDirectory() as name, tls_server(Path(name)) as uri:
         folder = Path(name)
         (folder / "report.cpp").write_text(program, encoding="utf-8")
-        commands = with_uri_replaced(first_block("docs/install.md", "TLS", "sh"),
+        commands = with_uri_replaced(first_block("docs/tls.md", "Build and connect", "sh"),
                                      "'rediss://[^']*'", shlex.quote(uri))
         paste(commands, folder, cmake, build)
         for lock in LOCKS:

@@ -1,4 +1,4 @@
-"""A Redis that accepts only TLS and a password, for the tests of docs/install.md."""
+"""A Redis that accepts only TLS and a password, for the tests of the manual."""
 import contextlib
 import os
 import socket
