@@ -133,12 +133,13 @@ class REDIS_LOCK_CAPABILITY("mutex") BasicLock {
   /// happens, this object no longer holds the lock afterwards. Options::min_hold, deferred_unlock
   /// and local_handoffs change when the lock is released in Redis.
   ///
-  /// If Redis is unreachable, the call blocks for up to Endpoint::retry_for. It does so even with
-  /// Options::deferred_unlock, if the release cannot be sent immediately. The Client then keeps
-  /// trying in the background, and the lock becomes free at the latest when its lease expires. Over
-  /// a borrowed connection, nothing tries again, so the lock stays taken until then. A QuorumLock
-  /// releases the key on an unreachable node when that node is back, if a copy of the node's Client
-  /// still exists. Otherwise the key expires with the lease.
+  /// If Redis is unreachable, the call blocks for up to Endpoint::retry_for, or for twice
+  /// Endpoint::command_timeout if that is longer. It does so even with Options::deferred_unlock, if
+  /// the release cannot be sent immediately. The Client then keeps trying in the background, and
+  /// the lock becomes free at the latest when its lease expires. Over a borrowed connection,
+  /// nothing tries again, so the lock stays taken until then. A QuorumLock releases the key on an
+  /// unreachable node when that node is back, if a copy of the node's Client still exists.
+  /// Otherwise the key expires with the lease.
   void unlock() noexcept REDIS_LOCK_RELEASE;
 
   /// Non-throwing overload: sets `error` to the code that lock() would throw, and clears it on
