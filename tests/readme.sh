@@ -103,7 +103,7 @@ folder=build make_system bookworm "$systems/bare" "${online[@]}"  # apt uses thi
 times=()
 start_afresh
 start_managed_redis
-block README.md cpp 3 | sed 's|"redis://localhost"|redis_lock::Endpoint::from_env()|' >"$system/root/redis_lock/report.cpp"
+block README.md cpp 2 | sed 's|"redis://localhost"|redis_lock::Endpoint::from_env()|' >"$system/root/redis_lock/report.cpp"
 paste_block docs/tls.md 1
 for name in rebuild-index nightly-report; do
   grep -rq "^lock:$name" "$systems"/appendonly* || { echo "$name was not locked over TLS" >&2; exit 1; }
@@ -116,7 +116,7 @@ start_afresh
 paste_block README.md 2  # first, because the demo has no network here to install its packages
 paste_block README.md 1
 mkdir "$system/root/report"
-block README.md cpp 3 >"$system/root/report/report.cpp"
+block README.md cpp 2 >"$system/root/report/report.cpp"
 block README.md cmake 1 >"$system/root/report/CMakeLists.txt"
 paste "cd ~/report"
 paste_block README.md 3
