@@ -98,6 +98,7 @@ TEST_F(Sending, KeepsTheOrderAfterAPartialWrite) {
   peer.join();
   EXPECT_EQ(replies.front().text, "PONG");
   EXPECT_TRUE(got == expected);
+  EXPECT_TRUE(owned.usable());
 }
 
 TEST_F(Sending, ContinuesAfterAPause) {

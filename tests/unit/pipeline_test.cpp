@@ -93,6 +93,15 @@ TEST_F(Pipelining, EndsWithAFailedWrite) {
   EXPECT_FALSE(connection.usable());
 }
 
+TEST_F(Pipelining, ReadsTheRepliesThatPrecedeAFailedEmptyLine) {
+  const auto first = connection.begin_exchange(ping, Time::clock::now());
+  sockets.peer_sends("+PONG\r\n");
+  system::end_sending(connection.socket());
+  connection.send_empty_line(never);
+  Replies replies;
+  EXPECT_TRUE(eventually([&] { return connection.advance_exchange(first, replies); }));
+}
+
 TEST_F(Pipelining, LetsNoExchangeOvertakeAnEarlierRequest) {
   expect_to_follow_unsent_bytes([&] { (void)connection.exchange(ping); });
 }

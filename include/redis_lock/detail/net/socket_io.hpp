@@ -1,6 +1,6 @@
 #pragma once
 
-// One send() or recv() on the socket of a connection, whether the connection is plain or has a
+// Sends and receives bytes on the socket of a connection, whether the connection is plain or has a
 // TlsSession. A borrowed connection on which hiredis runs TLS cannot use these functions.
 
 #include <hiredis/hiredis.h>
@@ -18,9 +18,10 @@
 
 namespace redis_lock::detail {
 
-/// Reads some bytes into the buffer of hiredis. If `tls` is not null, it decrypts them. Returns the
-/// result of the first recv(): a number of bytes, 0 if the peer has closed the connection, or -1 with
-/// errno set. Throws Failure if hiredis cannot store the bytes.
+/// Reads some bytes into the buffer of hiredis. If `tls` is not null, that session decrypts the
+/// bytes. If `may_block` is true, waits for the first byte. Returns the result of the first recv():
+/// a number of bytes, 0 if the peer has closed the connection, or -1 with errno set. Throws Failure
+/// if hiredis cannot store the bytes.
 inline auto recv_into_reader(redisContext& context, TlsSession* tls, bool may_block = false) {
   constexpr int part_size = 4096, parts_of_largest_record = 5;
   std::array<char, part_size> bytes;
@@ -60,9 +61,10 @@ inline void receive_some(redisContext& context, TlsSession* tls, bool may_block 
   }
 }
 
-/// Sends as many of `bytes` as the socket accepts without blocking, and returns the others. If `tls`
-/// is not null, it must have encrypted them. If the server has disconnected, throws a Failure with
-/// the error that the server sent before, or else with the socket's error.
+/// Sends as many of `bytes` as the socket accepts without blocking, and returns the others. With
+/// TLS, `bytes` must already be encrypted. If the server has disconnected, throws a Failure with
+/// the error that the server sent before, or else with the socket's error. `tls` decrypts that
+/// error, and is null on a plain connection.
 ///
 /// A write through hiredis needs SIGPIPE blocked, which costs two system calls. So this function
 /// calls send() with MSG_NOSIGNAL instead.
