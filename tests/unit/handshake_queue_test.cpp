@@ -15,6 +15,7 @@ namespace {
 using namespace redis_lock::detail;
 using namespace std::chrono_literals;
 using redis_lock::errc;
+using Outcome = HandshakeQueue::Outcome;
 
 /// A load balancer that leads some connections to a frozen master, and the others to its replica.
 struct Balancer {
@@ -53,12 +54,12 @@ class Caller {
       handshake_ends_at_ += balancer_.endpoint.command_timeout;
   }
   [[nodiscard]] bool fails_finally(Time now) {
-    queued_->record_end(is_answered_, now);
+    queued_->record_end(is_answered_ ? Outcome::completed : Outcome::timed_out, now);
     queued_.reset();
     const auto code = is_answered_ ? errc::server_error : errc::timed_out;
     FailedAttempt attempt{{code, "READONLY, or no answer", Failure::Kind::transient}, now};
     attempt.had_connection = is_answered_;
-    attempt.last_handshake_reply_at = balancer_.queue.last_reply_at();
+    attempt.last_handshake_at = balancer_.queue.last_completed_at();
     if (policy_.on_failure(attempt)) return true;
     next_attempt_at_ = policy_.next_attempt_at(now);
     return false;

@@ -39,7 +39,7 @@ enum Link {
   replying,     // one that the attempt has opened, and on which the server has replied
   interrupted,  // one that the attempt has opened, and that the Client has shut down
   unopened,     // none, because connecting has failed
-  crowded       // none, although the server has answered TLS handshakes during the attempt
+  crowded       // none, although the server has completed TLS handshakes during the attempt
 };
 /// An attempt, which begins when the previous one has ended.
 struct Attempt {
@@ -71,7 +71,7 @@ std::string decision_after(const Call& call, const std::vector<Attempt>& attempt
     failed.progress = link == replying ? Progress::got_reply : Progress::none;
     failed.was_interrupted = link == interrupted;
     failed.was_cancelled = call.is_cancelled;
-    if (link == crowded) failed.last_handshake_reply_at = now;
+    if (link == crowded) failed.last_handshake_at = now;
     if (const auto error = policy.on_failure(failed))
       return (ends_at == attempts.back().ends_at ? "" : "too early: ") + std::string{error->what()};
     const auto next = policy.next_attempt_at(now);
@@ -133,7 +133,7 @@ std::vector<Row> rows() {
       {on_cluster, {{moved, pooled, 1ms}, {moved, pooled, 1s}}, "back-off, until 5001"},
       {on_cluster, {{moved, pooled, 1ms}, {moved, pooled, 6s}}, "MOVED"},
 
-      // TLS: an attempt that fails while the server answers handshakes is repeated once.
+      // TLS: an attempt that fails while the server completes handshakes is repeated once.
       {{}, {{timeout, crowded, 1s}}, "now"},
       {hasty, {{timeout, crowded, 1s}}, "now"},
       {hasty, {{timeout, crowded, 1s}, {timeout, crowded, 2s}}, "no answer"},

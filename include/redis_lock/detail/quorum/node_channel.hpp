@@ -114,19 +114,6 @@ class NodeChannel {
       return Reachability::down;
     return connect_state_ == State::opening ? Reachability::connecting : Reachability::slow;
   }
-  /// Limits how long a timed call waits for a connection while TLS handshakes queue. After its
-  /// `deadline`, the call gets the time that one handshake may take, and the node then counts as
-  /// down. Returns the time at which to call this function again.
-  [[nodiscard]] Time limit_time_in_queue(Time deadline, Time now) {
-    const auto end =
-        after(after(deadline, node.endpoint().connect_timeout), node.endpoint().command_timeout);
-    if (now < end) return end;
-    if (connect_notifier_ && node.has_queued_handshakes()) {
-      failure.emplace(errc::timed_out, "there is no connection yet", Failure::Kind::transient);
-      reconnect_deadline_ = Time::min();
-    }
-    return never;
-  }
   /// Returns whether the latest failure suggests that the node is frozen or gone. A node that only
   /// refuses new connections, for example at its maxclients, still serves the open ones.
   [[nodiscard]] bool is_node_unreachable() const {
