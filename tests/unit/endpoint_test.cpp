@@ -272,8 +272,11 @@ TEST(MalformedUri, SaysHowToAskForTls) {
     EXPECT_THAT(complaint(uri), AllOf(HasSubstr("TLS needs the scheme rediss://"),
                                       ::testing::Not(HasSubstr("sesame"))));
   }
-  for (const auto* uri : {"redis://tls.example?colour=red", "rediss://h?ssl_cert_reqs=none"})
+  for (const auto* uri : {"redis://tls_1?colour=red", "rediss://h?ssl_cert_reqs=none",
+                          "redis://h?ssl=false", "redis://:insecure@h:x"})
     EXPECT_THAT(complaint(uri), ::testing::Not(HasSubstr("TLS")));
+  EXPECT_THAT(complaint("redis+sentinel://h/m?ca_file=a"), HasSubstr("rediss+sentinel://"));
+  EXPECT_THAT(complaint("redis+cluster://h?tls=true"), HasSubstr("rediss+cluster://"));
   EXPECT_THAT(complaint("rediss://h?ssl=true"), HasSubstr("already asks for TLS"));
   EXPECT_THAT(complaint("rediss://h/#insecure"),
               AllOf(HasSubstr("insecure=true"), ::testing::Not(HasSubstr("%23"))));

@@ -16,8 +16,8 @@
 
 namespace redis_lock::detail {
 
-/// Returns advice if the first error in this thread's OpenSSL queue shows that a file is not in PEM
-/// format. Leaves the queue unchanged.
+/// Returns advice if the first error in this thread's OpenSSL queue shows that a file has no PEM
+/// block of the expected kind. Leaves the queue unchanged.
 [[nodiscard]] inline std::string advice_on_file() {
   const auto error = ::ERR_peek_error();
   const auto is = [error](int library, int reason) {
@@ -28,7 +28,8 @@ namespace redis_lock::detail {
 #ifdef ERR_LIB_OSSL_DECODER  // reads keys since OpenSSL 3.0
   is_not_pem = is_not_pem || is(ERR_LIB_OSSL_DECODER, ERR_R_UNSUPPORTED);
 #endif
-  return is_not_pem ? " (it must be a file in PEM format, with a line \"-----BEGIN ...\")" : "";
+  if (!is_not_pem) return {};
+  return " (it must be a file in PEM format, with a certificate, or for key_file a private key)";
 }
 
 /// Returns the first host name in the certificate that the server has shown, or an empty string.

@@ -3,7 +3,6 @@
 // Implements Endpoint::parse() and Endpoint::from_env(), which endpoint.hpp declares.
 
 #include <algorithm>
-#include <array>
 #include <charconv>
 #include <chrono>
 #include <cstddef>
@@ -122,19 +121,30 @@ class UriParser {
   [[noreturn]] void fail(std::string reason) const {
     if (may_have_delimiter_in_password())
       reason += "; a '/' or '?' in the password must be percent-encoded, as %2F or %3F";
-    if (!endpoint_.tls && asks_for_tls())
-      reason += "; TLS needs the scheme rediss://, as in rediss://:password@host:6380";
+    if (!endpoint_.tls && asks_for_tls()) {
+      reason += endpoint_.sentinel ? "; TLS needs the scheme rediss+sentinel://"
+                : !endpoint_.cluster.empty()
+                    ? "; TLS needs the scheme rediss+cluster://"
+                    : "; TLS needs the scheme rediss://, as in rediss://:password@host:6380";
+    }
     throw MalformedUri{without_secrets(), reason};
   }
 
   /// Returns whether the URI seems to ask for TLS by other means than a known scheme: with one of
   /// our parameters for TLS, or in the way of another client.
   [[nodiscard]] bool asks_for_tls() const {
-    constexpr std::array signs{
-        "ssl://",       "tls://",   "ssl=",       "tls=",      "ssl_",         "tls_",
-        "skip_verify=", "ca_file=", "cert_file=", "key_file=", "server_name=", "insecure"};
-    return std::any_of(signs.begin(), signs.end(),
-                       [this](const char* sign) { return contains_in_any_case(uri_, sign); });
+    const auto separator = uri_.find("://");
+    const auto scheme = uri_.substr(0, separator == uri_.npos ? 0 : separator);
+    if (contains_in_any_case(scheme, "ssl") || contains_in_any_case(scheme, "tls")) return true;
+    // Other clients separate their parameters with commas.
+    for (const std::string before : {"?", "&", ","}) {
+      for (const char* const parameter :
+           {"ssl=t", "ssl=1", "tls=t", "tls=1", "ssl_", "tls_",
+            "skip_verify=", "ca_file=", "cert_file=", "key_file=", "server_name=", "insecure="}) {
+        if (contains_in_any_case(uri_, before + parameter)) return true;
+      }
+    }
+    return contains_in_any_case(uri_, "#insecure");
   }
 
   /// Throws MalformedUri if `part` contains a '#'. Some clients skip the check of the certificate
@@ -142,9 +152,9 @@ class UriParser {
   void refuse_fragment(std::string_view part) const {
     const auto at = part.find('#');
     if (at == part.npos) return;
-    fail(std::string{"a '#' begins a fragment, which has no meaning here: "} +
-         (part.substr(at) == "#insecure" ? "write the parameter ?insecure=true"
-                                         : "write it as %23"));
+    fail(
+        std::string{"a '#' begins a fragment, which has no meaning here: "} +
+        (part.substr(at) == "#insecure" ? "write the parameter insecure=true" : "write it as %23"));
   }
 
   /// Returns whether the URI may have a password with an unencoded '/' or '?', as in
