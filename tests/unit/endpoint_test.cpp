@@ -275,7 +275,7 @@ TEST(MalformedUri, SaysHowToAskForTls) {
   for (const auto* uri : {"redis://tls_1?colour=red", "rediss://h?ssl_cert_reqs=none",
                           "redis://h?ssl=false", "redis://:insecure@h:x"})
     EXPECT_THAT(complaint(uri), ::testing::Not(HasSubstr("TLS")));
-  EXPECT_THAT(complaint("redis+sentinel://h/m?ca_file=a"), HasSubstr("rediss+sentinel://"));
+  EXPECT_THAT(complaint("redis+sentinel://h/m#insecure"), HasSubstr("rediss+sentinel://"));
   EXPECT_THAT(complaint("redis+cluster://h?tls=true"), HasSubstr("rediss+cluster://"));
   EXPECT_THAT(complaint("rediss://h?ssl=true"), HasSubstr("already asks for TLS"));
   EXPECT_THAT(complaint("rediss://h/#insecure"),

@@ -122,8 +122,9 @@ class UriParser {
     if (may_have_delimiter_in_password())
       reason += "; a '/' or '?' in the password must be percent-encoded, as %2F or %3F";
     if (!endpoint_.tls && asks_for_tls()) {
-      reason += endpoint_.sentinel ? "; TLS needs the scheme rediss+sentinel://"
-                : !endpoint_.cluster.empty()
+      const auto has = [this](const char* kind) { return uri_.find(kind) != uri_.npos; };
+      reason += has("+sentinel://") ? "; TLS needs the scheme rediss+sentinel://"
+                : has("+cluster://")
                     ? "; TLS needs the scheme rediss+cluster://"
                     : "; TLS needs the scheme rediss://, as in rediss://:password@host:6380";
     }
