@@ -36,6 +36,8 @@ expect_cmake_says "$on" 'set(CMAKE_CXX_FLAGS "-Werror -Wmissing-declarations -Wu
 expect_cmake_says "$cannot_link" 'set(CMAKE_EXE_LINKER_FLAGS_RELEASE -static)' \
   'set(CMAKE_TRY_COMPILE_TARGET_TYPE STATIC_LIBRARY)' "$with_command"
 expect_cmake_says "$cannot_link" 'add_link_options($<$<CONFIG:Release>:-static>)' "$with_command"
+expect_cmake_says "$cannot_link" \
+  'add_link_options($<$<STREQUAL:$<TARGET_PROPERTY:TYPE>,EXECUTABLE>:-static>)' "$with_command"
 expect_cmake_says "$cannot_link" "$static" "$as_package OPTIONAL_COMPONENTS tls)"
 
 # A project that chooses TLS itself may use it only in a library.
