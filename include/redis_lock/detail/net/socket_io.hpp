@@ -18,26 +18,21 @@
 
 namespace redis_lock::detail {
 
-/// Reads some bytes into the buffer of hiredis. If `tls` is not null, that session decrypts the
-/// bytes. If `may_block` is true, waits for the first byte. Returns the result of the first recv():
-/// a number of bytes, 0 if the peer has closed the connection, or -1 with errno set. Throws Failure
-/// if hiredis cannot store the bytes.
+/// The most bytes that one recv() reads.
+inline constexpr int read_size = 4096;
+
+/// Reads up to read_size bytes into the buffer of hiredis. If `tls` is not null, that session
+/// decrypts the bytes. If `may_block` is true, waits for the first byte. Returns the result of
+/// recv(): a number of bytes, 0 if the peer has closed the connection, or -1 with errno set. Throws
+/// Failure if hiredis cannot store the bytes.
 inline auto recv_into_reader(redisContext& context, TlsSession* tls, bool may_block = false) {
-  constexpr int part_size = 4096, parts_of_largest_record = 5;
-  std::array<char, part_size> bytes;
-  const auto read_part = [&](int flags) {
-    const auto count = system::recv(context.fd, bytes.data(), bytes.size(), flags);
-    if (count <= 0) return count;
-    const std::string_view part{bytes.data(), static_cast<std::size_t>(count)};
-    tls ? tls->decrypt(context, part) : feed_reader(context, part);
-    return count;
-  };
-  const auto first = read_part(may_block ? 0 : system::no_wait);
-  // A part of a TLS record yields no reply, and the caller would conclude that none has arrived.
-  auto last = first;
-  for (int parts = 1; tls && last == part_size && parts < parts_of_largest_record; ++parts)
-    last = read_part(system::no_wait);
-  return first;
+  std::array<char, read_size> bytes;
+  const auto count =
+      system::recv(context.fd, bytes.data(), bytes.size(), may_block ? 0 : system::no_wait);
+  if (count <= 0) return count;
+  const std::string_view received{bytes.data(), static_cast<std::size_t>(count)};
+  tls ? tls->decrypt(context, received) : feed_reader(context, received);
+  return count;
 }
 
 /// Reads the bytes that have arrived into the buffer of hiredis. Throws Failure if the connection
@@ -49,6 +44,11 @@ inline void receive_some(redisContext& context, TlsSession* tls, bool may_block 
   if (error == EAGAIN && may_block) throw reply_timeout_failure();
   const bool has_ended = count <= 0 && error != EAGAIN && error != EINTR;
   if (tls) {
+    // A part of a TLS record yields no reply, and the caller would conclude that none has arrived.
+    constexpr int reads_for_largest_record = 5;
+    auto last = count;
+    for (int reads = 1; last == read_size && reads < reads_for_largest_record; ++reads)
+      last = recv_into_reader(context, tls);
     if (has_ended && !context.err)
       tls->end(context,
                error ? system::message_of(error) : "TLS: the server closed the connection");
@@ -73,7 +73,10 @@ inline void receive_some(redisContext& context, TlsSession* tls, bool may_block 
   if (bytes.empty()) return bytes;
   const auto sent =
       system::send(context.fd, bytes.data(), bytes.size(), system::no_signal | system::no_wait);
-  if (sent >= 0) return bytes.substr(static_cast<std::size_t>(sent));
+  if (sent >= 0) {
+    bytes.remove_prefix(static_cast<std::size_t>(sent));
+    return bytes;
+  }
   const int error = errno;
   if (error == EAGAIN || error == EINTR) return bytes;
   // The server's last error can still be read although sending has failed.
