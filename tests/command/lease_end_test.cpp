@@ -15,7 +15,9 @@ namespace {
   const auto path = "/proc/" + std::to_string(pid) + "/status";
   return eventually([&] { return content_of(path).find('(' + state + ')') != std::string::npos; });
 }
-[[nodiscard]] bool gets_stopped(int pid) { return reaches_state(pid, "stopped"); }
+[[nodiscard]] bool gets_stopped(int pid) {
+  return eventually([pid] { return is_stopped(pid); });
+}
 
 enum class RunPhase { running, after_term, leftovers, stopped };
 enum class RenewalEnd { refused, unresponsive, killed };

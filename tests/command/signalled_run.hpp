@@ -12,6 +12,16 @@ namespace redis_lock_test {
   const auto after_name = stat.rfind(") ");
   return after_name != stat.npos && stat[after_name + 2] != 'Z';
 }
+/// Returns whether the process is stopped, or will be before it runs again. dash starts programs
+/// with vfork(). If its child is stopped before exec(), dash sleeps with SIGSTOP pending.
+[[nodiscard]] inline bool is_stopped(int pid) {
+  const auto status = content_of("/proc/" + std::to_string(pid) + "/status");
+  const std::string field = "ShdPnd:";
+  const auto pending = status.find(field);
+  if (pending == status.npos) return false;
+  const auto signals = std::stoull(status.substr(pending + field.size()), nullptr, 16);
+  return status.find("(stopped)") != status.npos || (signals & (1ULL << (SIGSTOP - 1))) != 0;
+}
 [[nodiscard]] inline int parent_of(int pid) {
   const auto stat = content_of("/proc/" + std::to_string(pid) + "/stat");
   return std::stoi(stat.substr(stat.rfind(") ") + 4));

@@ -167,10 +167,7 @@ start("step"))";
   void refuse_renewals() { redis.command("ACL", "SETUSER", "default", "-@scripting"); }
   /// Waits until the process has ended or is paused.
   [[nodiscard]] static bool stops_working(int pid) {
-    return eventually([pid] {
-      return !is_alive(pid) ||
-             content_of("/proc/" + std::to_string(pid) + "/stat").find(") T ") != std::string::npos;
-    });
+    return eventually([pid] { return !is_alive(pid) || is_stopped(pid); });
   }
   void expect_all_to_end_after_the_search(Child& job, int status = 75) {
     std::filesystem::remove(marker);
