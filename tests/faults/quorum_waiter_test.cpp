@@ -1,6 +1,9 @@
 // The waiters of a QuorumLock, and what its calls do when connections or nodes fail. The order of
 // many waiters at many distances is checked by the simulation in tests/unit.
 
+#include <deque>
+#include <set>
+
 #include "faults.hpp"
 #include "integration/async.hpp"
 #include "support/quorum.hpp"
@@ -223,6 +226,7 @@ TEST_F(QuorumConnections, ThatBecomeUnresponsiveDoNotLoseAPendingRelease) {
   QuorumLock lock{proxies.clients("connect_timeout=2s&command_timeout=2s&retry_for=20s"), name,
                   leased_for(600s)};
   ASSERT_TRUE(nodes.hold_on_all(lock));
+  const auto id = nodes.values(key).at(2);
   std::this_thread::sleep_for(300ms);  // the replies to the extension are read
   // The last node's connection dies with a read pending. The release follows on that connection.
   proxies.at(2).silence_connections();
@@ -231,7 +235,12 @@ TEST_F(QuorumConnections, ThatBecomeUnresponsiveDoNotLoseAPendingRelease) {
   // unlock() returns when the read is overdue, but before the release itself has timed out.
   proxies.at(1).delay_replies(1300ms);
   lock.unlock();
-  EXPECT_TRUE(comes_free());
+  ASSERT_TRUE(comes_free());
+  // A node that catches up on the old connection can run a SET even now. The next call closes that
+  // connection, so the node may never read the release that follows the SET.
+  proxies.at(1).delay_replies(0ms);
+  nodes.redis(2).command("SET", key, id);
+  EXPECT_TRUE(eventually([&] { return !lock.locked() && !nodes.redis(2).exists(key); }));
 }
 
 TEST_F(QuorumConnections, ToARestartingNodeAreRetriedBesideAFrozenOne) {
@@ -312,6 +321,60 @@ TEST_F(QuorumFarRelease, IsResentBeforeTheLastClientEnds) {
   lock->unlock();
   lock.reset();
   EXPECT_TRUE(comes_free());
+}
+
+/// Many locks lack the last node, which has stalled. The I/O loop tries to add that node to each.
+class QuorumOfManyLocks : public QuorumQueue {
+ protected:
+  /// Locks and unlocks new names until after the loop's first request has timed out. At that time,
+  /// some locks await a reply, some are about to send a SET, and some have just been unlocked.
+  void lock_during_a_stall() {
+    const auto clients = proxies.clients("connect_timeout=2s&command_timeout=300ms&retry_for=20s");
+    QuorumLock first{clients, next_name(), leased_for(600s)};
+    stalled_.refuse_connections(false);
+    ASSERT_TRUE(nodes.hold_on_all(first));
+    first.unlock();
+    std::this_thread::sleep_for(50ms);
+    stalled_.refuse_connections();
+    stalled_.silence_connections();
+    stalled_.forget_commands();
+    first.lock();
+    std::this_thread::sleep_for(150ms);
+    std::deque<QuorumLock> held;
+    for (const auto end = steady_clock::now() + 300ms; steady_clock::now() < end;) {
+      const auto next_at = steady_clock::now() + 250us;
+      held.emplace_back(clients, next_name(), leased_for(600s)).lock();
+      if (held.size() > 120) {
+        held.front().unlock();
+        held.pop_front();
+      }
+      std::this_thread::sleep_until(next_at);
+    }
+    for (auto& lock : held) lock.unlock();
+    first.unlock();
+    EXPECT_TRUE(eventually([&] { return unreleased_ids().empty(); }));
+  }
+
+ private:
+  [[nodiscard]] std::string next_name() { return std::to_string(++names_); }
+  /// Returns the ids of the SETs that no release has followed on the stalled connections. A release
+  /// that is resent can overtake its SET, and does not count: it has EVALSHA instead of EVAL.
+  [[nodiscard]] std::set<std::string> unreleased_ids() const {
+    std::set<std::string> ids;
+    for (const auto& command : stalled_.commands()) {
+      if (command.front() == "SET") ids.insert(command.at(2));
+      if (command.front() != "EVAL") continue;
+      for (const auto& argument : command) ids.erase(argument);
+    }
+    return ids;
+  }
+
+  Proxy& stalled_ = proxies.at(2);
+  int names_ = 0;
+};
+
+TEST_F(QuorumOfManyLocks, SendsEachReleaseAfterItsSetOnAConnectionThatTimesOut) {
+  for (int round = 0; round < 5 && !HasFailure(); ++round) lock_during_a_stall();
 }
 
 }  // namespace

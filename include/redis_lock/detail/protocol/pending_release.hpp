@@ -78,6 +78,14 @@ class PendingRelease : Pinned {
     return release;
   }
 
+  /// Returns another release of the same id, which reports its result to nobody. Returns null for
+  /// an entry that only wakes a waiter, or if there is no memory.
+  [[nodiscard]] std::unique_ptr<PendingRelease> copy() const noexcept try {
+    return is_wake_only() ? nullptr : std::make_unique<PendingRelease>(target_, lease_expired_by_);
+  } catch (const std::exception&) {
+    return nullptr;
+  }
+
   [[nodiscard]] bool is_wake_only() const noexcept { return command_form_ == CommandForm::wake; }
 
   [[nodiscard]] const ReleaseTarget& release_target() const noexcept { return *target_; }

@@ -505,7 +505,9 @@ class NodeChannel {
     const auto lease_end = lease ? lease->owned_until() : never;
     if (grace_.has_expired(oldest_request_deadline(true), now, min_request_timeout_, lease_end)) {
       has_timed_out_ = true;
-      return fail_pending_requests(reply_timeout_failure());
+      (void)send();  // a queued release must follow its SET on this connection
+      if (connection_) fail_pending_requests(reply_timeout_failure());
+      return;
     }
     if (was_silent) return;
     for (const auto& each : requests_) {
