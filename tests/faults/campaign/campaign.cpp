@@ -22,6 +22,7 @@
 
 #include <atomic>
 #include <csignal>
+#include <cstdlib>
 #include <functional>
 #include <future>
 #include <iomanip>
@@ -311,6 +312,8 @@ Verdict campaign(const Arguments& arguments) {
   auto setup = Setup::of_seed(arguments.seed, arguments.servers == "cluster");
   std::optional<redis_lock_test::Authority> authority;
   if (arguments.transport == "tls") {
+    // Some hosts configure OpenSSL to prefer P-384, which triples the cost of a handshake.
+    ::setenv("OPENSSL_CONF", "/dev/null", 1);
     setup.tls = authority.emplace("campaign").issue_for_servers();
     servers += " --transport tls";
   }
