@@ -44,6 +44,7 @@ class Usage {
         most_threads_ = std::max(most_threads_.load(), threads());
       }
     }}.detach();
+    threads_ = threads();  // not earlier: the first thread makes ThreadSanitizer start its own
   }
 
   /// Reports leaks and excessive peaks. Call it after the last Client has been destroyed. Each wait
@@ -51,9 +52,9 @@ class Usage {
   /// library may have used a fixed number more.
   void check() const {
     static_cast<void>(
-        eventually([this] { return threads() <= threads_ + 1 && open_descriptors() <= files_ + 1; },
+        eventually([this] { return threads() <= threads_ && open_descriptors() <= files_ + 1; },
                    board->slack()));
-    if (const int left = threads() - threads_ - 1; left > 0)
+    if (const int left = threads() - threads_; left > 0)
       fault("threads", std::to_string(left) + " left");
     if (const int left = open_descriptors() - files_ - 1; left > 0)
       fault("descriptors", std::to_string(left) + " left");
@@ -67,7 +68,8 @@ class Usage {
  private:
   [[nodiscard]] static int threads() { return static_cast<int>(process_field("self", 17)); }
 
-  const int files_ = open_descriptors(), threads_ = threads();
+  const int files_ = open_descriptors();
+  int threads_ = 0;
   std::atomic<int> most_files_{0}, most_threads_{0};
 };
 
