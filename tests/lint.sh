@@ -108,23 +108,50 @@ tidy() {
   }
 }
 
-# Each program and test is checked alone, without the headers that it includes. A file that names
-# REDIS_LOCK_TLS is checked without and with that macro. The macros through which CMake passes paths
-# to the tests get empty values. One loop for each processor runs in the background, while the
-# headers are checked.
-heading "clang-tidy"
 mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' tests | sed 's/\(.*\)=.*/-D\1=""/' | sort -u)
-processors=$(nproc) loops=()
+
+# tidy_text <text> <file>...: checks a text that contains or includes these files of one folder, but
+# no other header. If a file names REDIS_LOCK_TLS, also checks the text without that macro. The
+# macros through which CMake passes paths to the tests get empty values.
+tidy_text() {
+  local text=$1 checks='-clang-analyzer-*' IFS='|' arguments
+  shift
+  if [[ $1 == tests/* ]]; then  # these checks give only noise in tests
+    checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
+  fi
+  arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++ -std=c++20
+    -iquote "${1%/*}" -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}")
+  tidy "${arguments[@]}" -DREDIS_LOCK_TLS || return
+  if grep -q REDIS_LOCK_TLS "$@"; then tidy "${arguments[@]}"; fi
+}
+
+# tidy_together <file>...: checks files of one folder as one text, because most of the time goes
+# into the headers that they share. If that fails, checks each file alone, which gives the right
+# line numbers, and accepts a name that two files define.
+tidy_together() {
+  local joined=$folder/joined_$BASHPID.cpp file status=0
+  for file in "$@"; do
+    if [[ $file == *.hpp ]]; then echo "#include \"${file##*/}\""; else cat "$file"; fi
+  done >"$joined"
+  if (($# > 1)) && tidy_text "$joined" "$@" &>/dev/null; then return; fi
+  for file in "$@"; do tidy_text "$file" "$file" || status=$?; done
+  return $status
+}
+
+# The tests and headers of a folder form one group, and each other file its own. One loop for each
+# processor runs in the background, while the library's headers are checked.
+heading "clang-tidy"
+declare -A files_of
+for file in "${sources[@]}"; do
+  group=$file
+  if [[ $file == *_test.cpp || $file == *.hpp ]]; then group=${file%/*}; fi
+  files_of[$group]+=$file$'\n'
+done
+groups=("${files_of[@]}") processors=$(nproc) loops=()
 for ((first = 0; first < processors; ++first)); do
-  for ((index = first; index < ${#sources[@]}; index += processors)); do
-    checks='-clang-analyzer-*'
-    if [[ ${sources[index]} == tests/* ]]; then  # these checks give only noise in tests
-      checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
-    fi
-    arguments=(--checks="$checks" --header-filter='^$' "${sources[index]}"
-      -- -xc++ -std=c++20 -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}")
-    tidy "${arguments[@]}"
-    if grep -q REDIS_LOCK_TLS "${sources[index]}"; then tidy "${arguments[@]}" -DREDIS_LOCK_TLS; fi
+  for ((index = first; index < ${#groups[@]}; index += processors)); do
+    mapfile -t files < <(printf %s "${groups[index]}")
+    tidy_together "${files[@]}"
   done &
   loops+=($!)
 done
