@@ -5,6 +5,8 @@
 #include <deque>
 #include <mutex>
 
+#include <redis_lock/detail/client/client_state.hpp>
+
 #include "faults.hpp"
 #include "integration/async.hpp"
 
@@ -320,6 +322,27 @@ TEST_F(SplitRequest, IsNudgedSoonAfterALateSetOfAQuorumLock) {
   QuorumLock lock{nodes, "name", leased_for(60s)};
   EXPECT_TRUE(lock.try_lock_for(1min));
   expect_doubling_to_restart();
+}
+
+/// Only an endpoint's single server must answer a PING after a timeout, to show that it is alive.
+TEST(FailedAttempt, OnAClusterAddsNoPingToNewConnections) {
+  namespace detail = redis_lock::detail;
+  const RedisServer node{Transport::tcp, {"--cluster-enabled", "yes"}};
+  Redis redis{node.endpoint()};
+  redis.add_slots();
+  ASSERT_TRUE(eventually([&] {
+    return field_of(redis.string("CLUSTER", "INFO").value_or(""), "cluster_state") == "ok";
+  }));
+  auto endpoint = node.endpoint();
+  endpoint.cluster = {{endpoint.host, endpoint.port}};
+  endpoint.connect_timeout = endpoint.command_timeout = patience;
+  const auto client = std::make_shared<detail::ClientState>(endpoint);
+  auto& runner = client->runner();
+  const auto first = runner.connector()->connect(0, detail::never);
+  const auto pings = redis.calls_of("ping");
+  (void)runner.on_failed_attempt(detail::reply_timeout_failure(), first.get(), {1s});
+  (void)runner.connector()->connect(0, detail::never);
+  EXPECT_EQ(redis.calls_of("ping"), pings);
 }
 
 TEST(LocksInSeveralSlots, GuardNoWriteTogether) {

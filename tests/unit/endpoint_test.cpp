@@ -278,6 +278,7 @@ TEST(MalformedUri, SaysHowToAskForTls) {
   EXPECT_THAT(complaint("redis+sentinel://h/m#insecure"), HasSubstr("rediss+sentinel://"));
   EXPECT_THAT(complaint("redis+cluster://h?tls=true"), HasSubstr("rediss+cluster://"));
   EXPECT_THAT(complaint("rediss://h?ssl=true"), HasSubstr("already asks for TLS"));
+  EXPECT_THAT(complaint("rediss://h?tls=true"), HasSubstr("already asks for TLS"));
   EXPECT_THAT(complaint("rediss://h/#insecure"),
               AllOf(HasSubstr("insecure=true"), ::testing::Not(HasSubstr("%23"))));
   EXPECT_THAT(complaint("rediss://h/#other"), HasSubstr("%23"));
