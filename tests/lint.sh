@@ -110,12 +110,13 @@ tidy() {
 
 mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' tests | sed 's/\(.*\)=.*/-D\1=""/' | sort -u)
 
-# tidy_text <text> <file>...: checks a text that contains or includes these files of one folder, but
-# no other header. If a file names REDIS_LOCK_TLS, also checks the text without that macro. The
-# macros through which CMake passes paths to the tests get empty values.
+# tidy_text <checks> <text> <file>...: checks a text that contains or includes these files of one
+# folder, and reports findings only in them. <checks> changes the list in .clang-tidy. If a file
+# names REDIS_LOCK_TLS, the text is also checked without that macro. The macros through which CMake
+# passes paths to the tests get empty values.
 tidy_text() {
-  local text=$1 checks='-clang-analyzer-*' IFS='|' arguments
-  shift
+  local checks=$1 text=$2 IFS='|' arguments
+  shift 2
   if [[ $1 == tests/* ]]; then  # these checks give only noise in tests
     checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
   fi
@@ -126,20 +127,27 @@ tidy_text() {
 }
 
 # tidy_together <file>...: checks files of one folder as one text, because most of the time goes
-# into the headers that they share. If that fails, checks each file alone, which gives the right
-# line numbers, and accepts a name that two files define.
+# into the headers that they share. Each file alone then gets only the few checks that cannot judge
+# it as part of a larger text. If the text fails, each file gets all checks, which gives the right
+# line numbers.
 tidy_together() {
-  local joined=$folder/joined_$BASHPID.cpp file status=0
-  for file in "$@"; do
-    if [[ $file == *.hpp ]]; then echo "#include \"${file##*/}\""; else cat "$file"; fi
-  done >"$joined"
-  if (($# > 1)) && tidy_text "$joined" "$@" &>/dev/null; then return; fi
-  for file in "$@"; do tidy_text "$file" "$file" || status=$?; done
+  local checks='-clang-analyzer-*' joined=$folder/joined_$BASHPID.cpp file status=0
+  if (($# > 1)); then
+    for file in "$@"; do
+      if [[ $file == *.hpp ]]; then echo "#include \"${file##*/}\""; else cat "$file"; fi
+    done >"$joined"
+    if tidy_text "$checks" "$joined" "$@" &>/dev/null; then
+      checks='-*,misc-unused-alias-decls,misc-unused-using-decls,readability-redundant-preprocessor'
+    else
+      echo "The files of ${1%/*} have a finding, or define the same name. Checking each alone."
+    fi
+  fi
+  for file in "$@"; do tidy_text "$checks" "$file" "$file" || status=$?; done
   return $status
 }
 
-# The tests and headers of a folder form one group, and each other file its own. One loop for each
-# processor runs in the background, while the library's headers are checked.
+# The files *_test.cpp and *.hpp of a folder form one group, and each other file its own. One loop
+# for each processor runs in the background, while the library's headers are checked.
 heading "clang-tidy"
 declare -A files_of
 for file in "${sources[@]}"; do
