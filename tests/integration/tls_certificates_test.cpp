@@ -32,8 +32,8 @@ TEST_F(TlsServer, OfAnotherAuthorityIsRefused) {
 
 TEST_F(TlsServer, IsCheckedAgainstSystemAuthoritiesByDefault) {
   EXPECT_THAT(refusal(server.endpoint()),
-              AllOf(HasSubstr("set ca_file"), HasSubstr("?ca_file="), HasSubstr("ca-certificates"),
-                    Not(HasSubstr("insecure"))));
+              AllOf(HasSubstr("set ca_file"), HasSubstr("ca_file=<path>"),
+                    HasSubstr("ca-certificates"), Not(HasSubstr("insecure"))));
   Child child{[&] {
     set_variable("SSL_CERT_FILE", authority.ca_file().c_str());
     Lock lock{server.endpoint(), "x"};

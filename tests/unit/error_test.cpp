@@ -212,8 +212,8 @@ TEST(Failures, OfEveryEntryOfTheTableAreTested) {
 TEST(Failures, OfAClusterExplainWhatItNeeds) {
   for (const std::string words : {"MOVED 3999 h:1", "ASK 3999 h:1", "CROSSSLOT Keys don't hash",
                                   "ERR CROSSSLOT Keys don't hash"})
-    EXPECT_THAT(failure_of(error(words)).what(), HasSubstr("redis+cluster://"));
-  EXPECT_THAT(failure_of(error("MOVED 3999 h:1")).what(), HasSubstr("rediss+cluster://"));
+    EXPECT_THAT(failure_of(error(words)).what(),
+                ::testing::AllOf(HasSubstr("redis+cluster://"), HasSubstr("rediss+cluster://")));
 }
 
 TEST(Failures, OfAServerWithoutScriptsExplainWhatItNeeds) {

@@ -72,8 +72,8 @@ namespace redis_lock::detail {
     case X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY:
     case X509_V_ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE:
       if (has_ca_file) return " (ca_file must contain the authority that has issued it)";
-      return " (set ca_file to the certificate of the server's authority, as in "
-             "?ca_file=/path/ca.pem; for a public authority, install the package ca-certificates)";
+      return " (set ca_file to the certificate of the server's authority; for a public authority, "
+             "install the package ca-certificates) (in a URI, add the parameter ca_file=<path>)";
     default: return {};
   }
 }
