@@ -16,5 +16,8 @@ for preset in asan tsan; do
   cmake --build --preset "$preset" --target redis_lock_trial
 done
 heading "Trials"
+# One failure fails this search, so it must not overload the machine itself. With more trials at once, their TLS
+# handshakes time out for lack of CPU time.
 setarch "$(uname -m)" -R python3 tests/faults/pairwise/run.py build/gcc/tests/faults/pairwise/trial long \
-  --minutes "${1:-60}" --seed "${2:-1}" --sanitized build/{asan,tsan}/tests/faults/pairwise/trial
+  --minutes "${1:-60}" --seed "${2:-1}" --at-once $((5 * $(nproc))) \
+  --sanitized build/{asan,tsan}/tests/faults/pairwise/trial
