@@ -170,7 +170,7 @@ TEST_F(ClusterDiscovery, IsFoundFromAnyMemberThatAnswers) {
 TEST_F(ClusterDiscovery, ThatLeadsToAWrongServerFailsQuickly) {
   const RedisServer standalone{Transport::tcp};
   const auto alone = address_of(standalone.endpoint());
-  const auto dead = "127.0.0.1:" + std::to_string(free_port());
+  const auto dead = own_address() + ':' + std::to_string(free_port());
   const auto master = fleet().masters().front();
   auto foreign = next_name();
   while (fleet().owner_of("lock:" + foreign) == master) foreign = next_name();
