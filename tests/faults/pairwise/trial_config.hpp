@@ -165,12 +165,15 @@ struct TrialConfig {
   }
   /// Returns how much longer than soon() a waiter in another process may need. If the program ends
   /// before a min_hold does, or if harmful trouble loses a signal, that waiter is woken only by its
-  /// next probe: see "Late wake-ups" in docs/delays.md. That waiter may also have to connect first,
-  /// and TLS adds two round trips to each connection, including the one that finds the master.
+  /// next probe: see "Late wake-ups" in docs/delays.md.
   [[nodiscard]] milliseconds later() const {
+    return (option == "min_hold" && ends_at_once()) || !is_harmless ? 3s : 0s;
+  }
+  /// Returns how much longer the first call of a Client takes because of TLS. A handshake adds two
+  /// round trips to each connection, including the one that finds the master.
+  [[nodiscard]] milliseconds handshake_time() const {
     const int connections = is_sentinel || is_cluster ? 2 : 1;
-    const auto for_tls = has_tls ? 2 * connections * trip : 0ms;
-    return for_tls + ((option == "min_hold" && ends_at_once()) || !is_harmless ? 3s : 0s);
+    return has_tls ? 2 * connections * trip : 0ms;
   }
   /// Returns how much longer than soon() a release may need after harmful trouble has ended. The
   /// Client resends it within a second, and must first find the master and connect to it.
