@@ -13,7 +13,7 @@ as_folder="add_subdirectory(\"$project\" redis_lock)"
 with_command="set(REDIS_LOCK_BUILD_COMMAND AUTO)
 $as_folder"
 as_package="find_package(redis_lock REQUIRED PATHS \"$work/build/redis_lock\" NO_DEFAULT_PATH"
-static='add_link_options(-static)'
+static='set(CMAKE_EXE_LINKER_FLAGS -static)'
 on="TLS is on"
 cannot_link="TLS is off. It needs an OpenSSL that this build can link"
 
@@ -38,10 +38,10 @@ expect_cmake_says "$cannot_link" 'set(CMAKE_EXE_LINKER_FLAGS_RELEASE -static)' \
 expect_cmake_says "$cannot_link" 'add_link_options($<$<CONFIG:Release>:-static>)' "$with_command"
 expect_cmake_says "$cannot_link" \
   'add_link_options($<$<STREQUAL:$<TARGET_PROPERTY:TYPE>,EXECUTABLE>:-static>)' "$with_command"
-expect_cmake_says "$cannot_link" "$static" "$as_package OPTIONAL_COMPONENTS tls)"
 
 # A project that chooses TLS itself may use it only in a library.
 expect_cmake_says "$on" "$static" "$as_package COMPONENTS tls)"
+expect_cmake_says "$on" "$static" "$as_package OPTIONAL_COMPONENTS tls)"
 
 # A check in which no program links says nothing about OpenSSL.
 expect_cmake_says "$on" 'add_link_options(-lbuilt_later)' "$with_command"
