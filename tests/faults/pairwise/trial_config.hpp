@@ -175,6 +175,14 @@ struct TrialConfig {
     const int connections = is_sentinel || is_cluster ? 2 : 1;
     return has_tls ? 2 * connections * trip : 0ms;
   }
+  /// Returns how long a new Client needs before it can ask for a lock. Opening a connection takes a
+  /// round trip, and so does sending a name or a password. With Sentinel or a cluster, the Client
+  /// first opens another connection, and asks there for the master.
+  [[nodiscard]] milliseconds connect_time() const {
+    const auto to_open = (setup == "none" ? 1 : 2) * trip;
+    const auto to_find_master = is_sentinel || is_cluster ? to_open + trip : 0ms;
+    return to_find_master + to_open + handshake_time();
+  }
   /// Returns how much longer than soon() a release may need after harmful trouble has ended. The
   /// Client resends it within a second, and must first find the master and connect to it.
   [[nodiscard]] milliseconds resend_time() const { return is_harmless ? 0ms : 1s + 4 * trip; }
@@ -241,6 +249,7 @@ struct Board {
   std::atomic<int> excused;
   /// Whether the program has ever held the lock of each wait, and whether the rival holds it now.
   std::atomic<bool> held[most_waits], rival_has[most_waits];
+  std::atomic<Time> rival_begun[most_waits];  ///< when the rival began to wait for each lock
   /// When the program released the lock of each wait, and when the rival's wait for it ended.
   std::atomic<Time> unlocked[most_waits], next[most_waits];
   std::atomic<int> faults;
