@@ -169,19 +169,13 @@ struct TrialConfig {
   [[nodiscard]] milliseconds later() const {
     return (option == "min_hold" && ends_at_once()) || !is_harmless ? 3s : 0s;
   }
-  /// Returns how much longer the first call of a Client takes because of TLS. A handshake adds two
-  /// round trips to each connection, including the one that finds the master.
-  [[nodiscard]] milliseconds handshake_time() const {
-    const int connections = is_sentinel || is_cluster ? 2 : 1;
-    return has_tls ? 2 * connections * trip : 0ms;
-  }
   /// Returns how long a new Client needs before it can ask for a lock. Opening a connection takes a
-  /// round trip, and so does sending a name or a password. With Sentinel or a cluster, the Client
-  /// first opens another connection, and asks there for the master.
+  /// round trip. TLS adds two, and a name or a password adds one. With Sentinel or a cluster, the
+  /// Client first opens another connection, and asks there for the master.
   [[nodiscard]] milliseconds connect_time() const {
-    const auto to_open = (setup == "none" ? 1 : 2) * trip;
+    const auto to_open = (1 + (has_tls ? 2 : 0) + (setup == "none" ? 0 : 1)) * trip;
     const auto to_find_master = is_sentinel || is_cluster ? to_open + trip : 0ms;
-    return to_find_master + to_open + handshake_time();
+    return to_find_master + to_open;
   }
   /// Returns how much longer than soon() a release may need after harmful trouble has ended. The
   /// Client resends it within a second, and must first find the master and connect to it.
