@@ -33,6 +33,7 @@ expect_cmake_says "$on" 'set(CMAKE_CXX_FLAGS "-Werror -Wmissing-declarations -Wu
   "$with_command"
 
 # A static command cannot link the shared OpenSSL, wherever the flag is set.
+expect_cmake_says "$cannot_link" "$static" "$with_command"
 expect_cmake_says "$cannot_link" 'set(CMAKE_EXE_LINKER_FLAGS_RELEASE -static)' \
   'set(CMAKE_TRY_COMPILE_TARGET_TYPE STATIC_LIBRARY)' "$with_command"
 expect_cmake_says "$cannot_link" 'add_link_options($<$<CONFIG:Release>:-static>)' "$with_command"
