@@ -344,6 +344,7 @@ TEST_P(EndedWaits, DistinguishTimeoutFromCancellation) {
   servers.block();
   EXPECT_FALSE(user.try_once());
   EXPECT_FALSE(user.try_for(30ms));
+  ASSERT_TRUE(servers.are_waiting(0)) << "a node of a quorum may still count the ended wait";
   std::stop_source stop;
   auto waits = user.start_acquire(stop.get_token());
   ASSERT_TRUE(servers.are_waiting(1));
