@@ -62,6 +62,8 @@ class Child {
 #if defined(__has_feature)
 #if __has_feature(address_sanitizer)
 #define REDIS_LOCK_TEST_WITH_ASAN
+#elif __has_feature(thread_sanitizer)
+#define REDIS_LOCK_TEST_WITH_TSAN
 #endif
 #endif
 
@@ -76,10 +78,11 @@ class Child {
   return true;
 }
 
-/// With AddressSanitizer, waits until the other threads sleep. In clang 14, its allocator is not
-/// fork-safe: if another thread is allocating during fork(), the child hangs.
+/// With AddressSanitizer or ThreadSanitizer, waits up to a second until the other threads sleep. In
+/// clang 14, their allocators are not fork-safe: if another thread is allocating during fork(), the
+/// child hangs.
 inline void let_threads_rest() {
-#ifdef REDIS_LOCK_TEST_WITH_ASAN
+#if defined(REDIS_LOCK_TEST_WITH_ASAN) || defined(REDIS_LOCK_TEST_WITH_TSAN)
   static_cast<void>(eventually(all_others_sleep, std::chrono::seconds{1}));
 #endif
 }
