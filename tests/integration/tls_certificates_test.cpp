@@ -18,7 +18,7 @@ class TlsServer : public OverTls {
 TEST_F(TlsServer, WithATrustedCertificateIsAccepted) {
   expect_to_work(endpoint());
   expect_to_work("rediss://localhost:" + std::to_string(server.endpoint().port) +
-                 "?ca_file=" + authority.ca_file());
+                 "?connect_timeout=5s&ca_file=" + authority.ca_file());
 }
 
 TEST_F(TlsServer, OfAnotherAuthorityIsRefused) {
@@ -36,7 +36,7 @@ TEST_F(TlsServer, IsCheckedAgainstSystemAuthoritiesByDefault) {
                     HasSubstr("ca-certificates"), Not(HasSubstr("insecure"))));
   Child child{[&] {
     set_variable("SSL_CERT_FILE", authority.ca_file().c_str());
-    Lock lock{server.endpoint(), "x"};
+    Lock lock{server.uri("connect_timeout=5s"), "x"};
     return lock.try_lock() ? 0 : 1;
   }};
   EXPECT_EQ(child.exit_code(), 0);
@@ -168,10 +168,11 @@ TEST_F(TlsServer, WithAnyCertificateIsAcceptedIfInsecure) {
   Authority stranger{"a stranger"};
   const auto other = showing(stranger.issue("DNS:redis.example", -1h));
   auto endpoint = other.endpoint();
+  endpoint.connect_timeout = 5s;
   EXPECT_THAT(refusal(endpoint), HasSubstr("refused")) << "not by default";
   endpoint.tls->insecure = true;
   expect_to_work(endpoint);
-  expect_to_work(other.uri("insecure=true"));
+  expect_to_work(other.uri("connect_timeout=5s&insecure=true"));
 }
 
 class TlsClient : public OverTls {
@@ -190,7 +191,7 @@ class TlsClient : public OverTls {
 
 TEST_F(TlsClient, IsAcceptedOnlyWithATrustedCertificate) {
   expect_to_work(shown(clients_own, demanding));
-  expect_to_work(demanding.uri("ca_file=" + authority.ca_file() + "&cert_file=" +
+  expect_to_work(demanding.uri("connect_timeout=5s&ca_file=" + authority.ca_file() + "&cert_file=" +
                                clients_own.cert_file + "&key_file=" + clients_own.key_file));
   Authority stranger{"a stranger"};
   EXPECT_THAT(refusal(shown(stranger.issue("DNS:client"), demanding)),
