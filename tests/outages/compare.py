@@ -69,9 +69,12 @@ CASES = [
     Case("borrowed"),
     Case("borrowed", timeout=2, limit=7),
     Case("borrowed", limit=8),
-    *(Case(servers, **settings) for servers in ("sentinel", "cluster")
-      for settings in ({}, {"retry_for": 1, "timeout": 3, "limit": 9},
-                       {"retry_for": 8, "timeout": 2})),
+    Case("sentinel"),
+    Case("sentinel", retry_for=1, timeout=3, limit=9),
+    Case("sentinel", retry_for=8, timeout=2),
+    Case("cluster"),
+    Case("cluster", retry_for=1, timeout=3, limit=9),
+    Case("cluster", retry_for=8, timeout=2),
 ]
 
 
