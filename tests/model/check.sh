@@ -49,20 +49,8 @@ vain=no_wait_in_vain # the LTL property that fails with $in_vain
 # result, and the macros. A search is "safe", which checks the assertions and deadlock, or the name
 # of an LTL property. The expected result is "holds", or one of the errors above.
 #
-# The tests that take more than two seconds, with the number of states in their largest search,
-# their memory, and their time on one core (spin 6.5.2, gcc 12):
-#   late         2 000 000  330 MB 14 s        late-safe    4 400 000  580 MB 13 s
-#   late-2       1 400 000  240 MB 10 s        late-safe-2  2 800 000  420 MB  9 s
-#
-#   shared-expiry             2 200 000  480 MB  8 s        semaphore-expiry       1 100 000  270 MB  4 s
-#   shared-frozen               290 000  150 MB  8 s        semaphore-frozen         140 000  130 MB  4 s
-#   shared-frozen-writers       250 000  140 MB  7 s        semaphore-frozen-4     2 000 000  360 MB 17 s
-#   shared-frozen-crash         970 000  230 MB 12 s        semaphore-late           430 000  160 MB  5 s
-#   shared-crash-4              350 000  160 MB 10 s        semaphore-late-served  1 500 000  270 MB 10 s
-#   shared-late                 220 000  140 MB  8 s        semaphore-late-safe    1 300 000  230 MB  4 s
-#   shared-late-writers         260 000  140 MB  9 s        shared-late-safe       2 500 000  380 MB  9 s
-#   shared-late-2               810 000  190 MB  6 s        shared-late-safe-writers 2 300 000  360 MB  7 s
-#   shared-late-safe-2        1 500 000  250 MB  4 s
+# The largest searches have a few million states, and need up to about 600 MB and 20 s of CPU time.
+# CMakeLists.txt lists the slow tests.
 tests="
 signals              | lock | safe served | holds        | $signals
 expiry               | lock | safe served | holds        | $expiry
