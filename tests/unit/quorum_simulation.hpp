@@ -9,6 +9,7 @@
 #include <deque>
 #include <functional>
 #include <iostream>
+#include <memory>
 #include <string>
 #include <utility>
 #include <vector>
@@ -28,7 +29,10 @@ enum class Regime {
   /// The lock is never lost.
   maintenance,
   /// A queued waiter is paused, and a minority may be down. That costs the others one claim.
-  paused
+  paused,
+  /// There are no faults, but the network's delays vary widely. All callers try once or wait
+  /// briefly, and each call ends on time.
+  timed
 };
 
 class QuorumSimulation : public Simulation {
@@ -50,7 +54,7 @@ class QuorumSimulation : public Simulation {
     if (regime_ == Regime::maintenance) lease_ = std::min(lease_, milliseconds{3000});
     if (regime_ == Regime::paused) lease_ = milliseconds{30'000};
     const auto many = static_cast<std::size_t>(regime_ == Regime::maintenance ? any(10, 20)
-                                               : regime_ == Regime::paused    ? any(3, 6)
+                                               : regime_ >= Regime::paused    ? any(3, 6)
                                                                               : any(2, 4));
     for (std::size_t p = 0; p < many; ++p) add_process(p);
   }
@@ -89,10 +93,7 @@ class QuorumSimulation : public Simulation {
     Figures figures{steps_, faults_, 0, 0, 0};
     Duration all{};
     for (const auto& process : processes_) {
-      const auto farthest =
-          std::max_element(process.to.begin(), process.to.end(),
-                           [](const auto& one, const auto& other) { return one.way < other.way; });
-      all += process.work + 6 * farthest->way;
+      all += process.work + 6 * process.longest_way;
       figures.turns += process.turns;
       figures.losses += process.losses;
     }
@@ -106,6 +107,8 @@ class QuorumSimulation : public Simulation {
 
  private:
   using Leases = redis_lock::detail::QuorumState;
+  using LeasesPtr = std::shared_ptr<Leases>;
+  using Reachability = Leases::Reachability;
   using Request = redis_lock::detail::NodeRequest;
   using Answer = redis_lock::detail::NodeAnswer;
   using ScriptResult = redis_lock::detail::ScriptResult;
@@ -116,12 +119,18 @@ class QuorumSimulation : public Simulation {
   static constexpr unsigned most_passes = 2;
   static constexpr milliseconds probe_interval{3000};
   static constexpr milliseconds calm{18'000};  // longer than the longest lease and a few turns
+  /// While all nodes work, a call ends at most this many round trips to its farthest node after its
+  /// deadline, plus `most_pauses`. The deadline of a single try is its start.
+  static constexpr int most_late_round_trips = 10;
+  /// The back-offs and the brief waits for nearby nodes that a call can make after its deadline.
+  static constexpr milliseconds most_pauses{50};
 
   /// A request on its way.
   struct Sent {
     Request request;
     std::size_t process;
     unsigned connection;
+    LeasesPtr leases;  // gets the reply; null for a release that the queue of releases sends
   };
   struct Node {
     std::string key;
@@ -129,7 +138,8 @@ class QuorumSimulation : public Simulation {
     std::deque<Sent> line;     // blocked by BLPOP
     std::deque<Sent> backlog;  // came while it was frozen
     bool is_frozen = false, is_up = true;
-    double rate = 1;  // of its clock
+    Time refuses_until{};  // replies to each request with an error until then
+    double rate = 1;       // of its clock
   };
   /// A key as a request has found and left it.
   struct Found {
@@ -138,21 +148,25 @@ class QuorumSimulation : public Simulation {
   struct Connection {
     Duration way{};
     unsigned number = 0;
-    bool is_open = false;
+    Reachability reachability = Reachability::connecting;
+    bool is_overdue = false;
     Time arrives{}, returns{};  // the latest message of each direction: none overtakes another
-    std::deque<Request> unanswered;
+    std::deque<Sent> unanswered;
     // For the judge:
     Found key{};  // by the latest request whose answer was read
     bool counts = false;
   };
   struct Process {
-    Process(std::size_t node_count, milliseconds lease) : leases(node_count, lease) {}
-
-    Leases leases;
+    LeasesPtr leases;    // of the present call, or of the lock that the process holds
+    LeasesPtr released;  // of the previous acquisition until its release has ended, and then null
+    redis_lock::detail::WaiterMemory memory;
     std::vector<Connection> to;
-    Duration work{}, rest{};
+    Duration work{}, rest{}, longest_way{};
+    Time deadline = never, released_at{};
     bool wants = false, polls = false, pauses = false;
-    bool is_paused = false;                         // as by SIGSTOP
+    bool extends = false;        // whether the latest extension is a call of extend()
+    bool defers_unlock = false;  // as after async_lock()
+    bool is_paused = false;      // as by SIGSTOP
     std::vector<std::function<void()>> deferred{};  // what the process does when it resumes
     Time called{}, held_since{}, renewed_at{};
     Time broken_at = never;  // when another one has replaced it
@@ -183,7 +197,9 @@ class QuorumSimulation : public Simulation {
   }
 
   void add_process(std::size_t number) {
-    auto& process = processes_.emplace_back(nodes_.size(), lease_);
+    auto& process = processes_.emplace_back();
+    process.leases = std::make_shared<Leases>(nodes_.size(), lease_);
+    process.defers_unlock = chance(regime_ == Regime::timed ? 80 : 30);
     const bool may_be_far = lease_ > milliseconds{1000};
     const Duration most = milliseconds{may_be_far ? 50 : 10};
     const auto base =
@@ -192,6 +208,7 @@ class QuorumSimulation : public Simulation {
       Connection to;
       to.way = base + between({}, chance(30) ? most : base / 5);
       slowest_ = std::max(slowest_, to.way);
+      process.longest_way = std::max(process.longest_way, to.way);
       process.to.push_back(std::move(to));
     }
     process.work =
@@ -211,44 +228,62 @@ class QuorumSimulation : public Simulation {
       process.work = 2 * lease_;  // so that leases end while it works
     if (has_one_holder())
       process.work = number == 0 ? Duration{std::chrono::hours{1}} : milliseconds{5};
+    if (regime_ == Regime::timed) {
+      process.polls = true;
+      process.work = one_of<Duration>({milliseconds{0}, milliseconds{5}});
+      process.rest = {};
+    }
   }
 
   // The network:
 
+  [[nodiscard]] static bool is_open(const Connection& to) {
+    return to.reachability == Reachability::open;
+  }
   void open(std::size_t p, std::size_t i) {  // takes a round trip
     auto& to = processes_[p].to[i];
     const auto number = ++to.number;
-    in(to.way, [=, this] { try_to_open(p, i, number); });
+    to.reachability = Reachability::connecting;
+    in(to.way, [=, this, since = now_] { try_to_open(p, i, number, since); });
   }
-  void try_to_open(std::size_t p, std::size_t i, unsigned number) {
+  /// A node that is down refuses immediately, and an unresponsive one needs a timeout. After that,
+  /// attempts (slow) and back-offs (down) alternate.
+  void try_to_open(std::size_t p, std::size_t i, unsigned number, Time since) {
     auto& to = processes_[p].to[i];
     if (to.number != number) return;
-    if (!nodes_[i].is_up || nodes_[i].is_frozen || now_ < processes_[p].cut_off_until)
-      return in(between(milliseconds{10}, milliseconds{50}),
-                [=, this] { try_to_open(p, i, number); });
+    auto found = Reachability::open;
+    if (!nodes_[i].is_up || nodes_[i].is_frozen || now_ < processes_[p].cut_off_until) {
+      in(between(milliseconds{10}, milliseconds{50}),
+         [=, this] { try_to_open(p, i, number, since); });
+      if (nodes_[i].is_up && now_ < since + milliseconds{1000}) return;
+      found = chance(50) ? Reachability::slow : Reachability::down;
+    }
     schedule(p, now_ + to.way, [=, this] {
       auto& here = processes_[p].to[i];
-      if (here.number != number) return;
-      here.is_open = true;
-      processes_[p].leases.set_reachability(i, Leases::Reachability::open, usual(here));
-      advance(p);
+      if (here.number == number && std::exchange(here.reachability, found) != found) advance(p);
     });
   }
   [[nodiscard]] static Duration usual(const Connection& to) { return 2 * to.way + to.way / 5; }
+  /// Returns the time that one message needs, which is `most_transit()` at most.
+  [[nodiscard]] Duration transit(Duration way) { return between(way, most_transit(way)); }
+  [[nodiscard]] Duration most_transit(Duration way) const {
+    return regime_ == Regime::timed ? 3 * way : way + way / 10;
+  }
   void cut(std::size_t p, std::size_t i) {
     auto& to = processes_[p].to[i];
-    if (!to.is_open) return;
+    if (!is_open(to)) return;
     if (processes_[p].is_paused) return schedule(p, now_, [=, this] { cut(p, i); });
-    to.is_open = false;
-    ++to.number;
     trace(": ", p, " loses its connection to ", i);
-    for (const auto& request : std::exchange(to.unanswered, {})) {
-      processes_[p].leases.on_failure(i, request, false, now_);
-      if (request.kind == Kind::release) release_later(p, i, request.id);
-    }
-    processes_[p].leases.set_reachability(i, Leases::Reachability::down, {});
     open(p, i);
+    to.is_overdue = false;
+    for (const auto& sent : std::exchange(to.unanswered, {})) report_failure(i, sent, false);
     advance(p);
+  }
+  void report_failure(std::size_t i, const Sent& sent, bool is_refusal) {
+    if (sent.leases) sent.leases->on_failure(i, sent.request, is_refusal, now_);
+    if (sent.request.kind != Kind::release) return;
+    if (!is_refusal) return release_later(sent.process, i, sent.request.id);
+    in(milliseconds{100}, [=, this] { release_again(sent.process, i, sent.request.id); });
   }
   /// What the queue of releases does: it sends them twice, as the attempt may run in between.
   void release_later(std::size_t p, std::size_t i, const std::string& id) {
@@ -256,30 +291,39 @@ class QuorumSimulation : public Simulation {
       in(milliseconds{pause}, [=, this] { release_again(p, i, id); });
   }
   void release_again(std::size_t p, std::size_t i, const std::string& id) {
-    if (!processes_[p].to[i].is_open)
+    if (!is_open(processes_[p].to[i]))
       return in(milliseconds{20}, [=, this] { release_again(p, i, id); });
-    send(p, i, {Kind::release, id, now_});
+    send(p, i, {Kind::release, id, now_}, nullptr);
   }
-  void send(std::size_t p, std::size_t i, const Request& request) {
-    auto& to = processes_[p].to[i];
+  void send(std::size_t p, std::size_t i, const Request& request, const LeasesPtr& leases) {
+    auto& process = processes_[p];
+    auto& to = process.to[i];
     trace(": ", p, " sends ", static_cast<int>(request.kind), " for ", request.id, " to ", i);
-    to.unanswered.push_back(request);
-    to.arrives = std::max(to.arrives + microseconds{1}, now_ + to.way + between({}, to.way / 10));
-    const Sent sent{request, p, to.number};
-    in(to.arrives - now_, [=, this] { arrive(i, sent); });
+    const Sent sent{request, p, to.number, leases};
+    to.unanswered.push_back(sent);
+    const auto arrives = std::max(to.arrives + microseconds{1}, now_ + transit(to.way));
+    // An unlock that does not wait uses another thread and connection. So the requests of the next
+    // call can overtake its releases.
+    const bool may_be_overtaken = process.defers_unlock && leases && leases == process.released;
+    if (!may_be_overtaken) to.arrives = arrives;
+    const auto lag = may_be_overtaken ? between({}, 3 * most_transit(to.way)) : Duration{};
+    in(arrives + lag - now_, [=, this] { arrive(i, sent); });
     const auto wait = std::min<Duration>(request.blpop_timeout, probe_interval);
     in(wait + 8 * to.way + milliseconds{20}, [=, this] { check_timeout(i, sent); });
     in(wait + milliseconds{2000}, [=, this] {
       if (is_owed(i, sent) && nodes_[i].is_frozen) cut(p, i);
     });
   }
+  [[nodiscard]] static auto is_same_as(const Sent& sent) {
+    return [&sent](const Sent& each) {
+      return each.request.id == sent.request.id && each.request.kind == sent.request.kind &&
+             each.request.sent_at == sent.request.sent_at;
+    };
+  }
   [[nodiscard]] bool is_owed(std::size_t i, const Sent& sent) const {
     const auto& to = processes_[sent.process].to[i];
     return to.number == sent.connection &&
-           std::any_of(to.unanswered.begin(), to.unanswered.end(), [&](const Request& each) {
-             return each.id == sent.request.id && each.kind == sent.request.kind &&
-                    each.sent_at == sent.request.sent_at;
-           });
+           std::any_of(to.unanswered.begin(), to.unanswered.end(), is_same_as(sent));
   }
   /// Tells the process that an answer is late. A long wait goes on while the node answers the WaitMonitor.
   void check_timeout(std::size_t i, const Sent& sent) {
@@ -290,17 +334,20 @@ class QuorumSimulation : public Simulation {
     const auto end = sent.request.sent_at + sent.request.blpop_timeout;
     if (now_ < end && !nodes_[i].is_frozen)
       return in(probe_interval, [=, this] { check_timeout(i, sent); });
-    process.leases.on_overdue(i);
-    if (sent.request.kind == Kind::blpop_then_set && process.leases.id() == sent.request.id)
-      process.leases.waiter().abort_blpop();
+    process.to[i].is_overdue = true;
+    for (const auto& each : process.to[i].unanswered) {
+      if (each.leases) each.leases->on_overdue(i);
+    }
+    if (sent.request.kind == Kind::blpop_then_set && process.leases->id() == sent.request.id)
+      process.leases->waiter().abort_blpop();
     advance(sent.process);
   }
 
   // The nodes:
 
   void arrive(std::size_t i, const Sent& sent) {
-    if (!nodes_[i].is_up) return;
     const bool is_stale = processes_[sent.process].to[i].number != sent.connection;
+    if (!nodes_[i].is_up && !is_stale) cut(sent.process, i);  // it stopped while that was opened
     if (is_stale && chance(50)) return;  // lost with its connection
     if (is_stale && chance(30))
       return in(between({}, milliseconds{600}), [=, this] { run(i, sent); });
@@ -321,6 +368,8 @@ class QuorumSimulation : public Simulation {
       node.line.erase(waiter);
       answer(i, given_up, false);
     }
+    if (now_ < node.refuses_until)
+      return reply(i, sent, [=, this] { report_failure(i, sent, true); });
     const bool is_theirs = !node.key.empty() && node.key == request.id;
     switch (request.kind) {
       case Kind::blpop_then_set:
@@ -397,68 +446,46 @@ class QuorumSimulation : public Simulation {
     }
     answer(i, sent, is_free);
   }
+  /// Replies to a request as NodeChannel::parse_replies() reports it.
   void answer(std::size_t i, const Sent& sent, bool is_theirs) {
+    const auto& node = nodes_[i];
+    const bool is_script = sent.request.kind == Kind::extend || sent.request.kind == Kind::release;
+    Answer answer{is_theirs                       ? ScriptResult::ok
+                  : is_script && node.key.empty() ? ScriptResult::gone
+                                                  : ScriptResult::other_holder};
+    if (!is_theirs && !is_script && sent.request.reads_holder && !node.key.empty()) {
+      answer.holder = node.key;
+      answer.holder_ttl = std::chrono::ceil<milliseconds>(std::max(Duration{}, node.end - now_));
+    }
+    const Found found{node.granted_at, now_, node.end};
+    reply(i, sent, [=, this] {
+      if (sent.leases) sent.leases->on_reply(i, sent.request, answer, now_);
+      if (is_theirs) judge_key(i, sent, found);
+    });
+  }
+  /// Carries a reply to the process, which then calls `apply`, unless the connection has ended.
+  void reply(std::size_t i, const Sent& sent, std::function<void()> apply) {
     auto& to = processes_[sent.process].to[i];
     if (to.number != sent.connection) return;
-    to.returns = std::max(to.returns + microseconds{1}, now_ + to.way + between({}, to.way / 10));
-    const auto& node = nodes_[i];
-    const auto left = std::chrono::ceil<milliseconds>(std::max(Duration{}, node.end - now_));
-    const auto said = is_theirs          ? ScriptResult::ok
-                      : node.key.empty() ? ScriptResult::gone
-                                         : ScriptResult::other_holder;
-    const bool reports_holder = !is_theirs && sent.request.reads_holder;
-    const Answer answer{said, reports_holder ? node.key : std::string{}, left};
-    const Found found{node.granted_at, now_, node.end};
-    schedule(sent.process, to.returns, [=, this] {
-      auto& process = processes_[sent.process];
-      auto& here = process.to[i];
+    to.returns = std::max(to.returns + microseconds{1}, now_ + transit(to.way));
+    schedule(sent.process, to.returns, [this, i, sent, apply = std::move(apply)] {
+      auto& here = processes_[sent.process].to[i];
       if (here.number != sent.connection) return;
       const auto mine =
-          std::find_if(here.unanswered.begin(), here.unanswered.end(), [&](const Request& each) {
-            return each.id == sent.request.id && each.kind == sent.request.kind;
-          });
+          std::find_if(here.unanswered.begin(), here.unanswered.end(), is_same_as(sent));
       if (mine != here.unanswered.end()) here.unanswered.erase(mine);
-      process.leases.on_reply(i, sent.request, answer, now_);
-      if (is_theirs) judge_key(i, sent, found);
+      here.is_overdue = false;
+      apply();
       advance(sent.process);
     });
   }
 
-  // The processes:
+  // The processes. They make the calls of Majority, QuorumKeeper and QuorumChannels.
 
   void advance(std::size_t p) {
     auto& process = processes_[p];
-    auto& leases = process.leases;
-    if (leases.phase() == Phase::held && now_ >= process.renewed_at + lease_ / 3) {
-      process.renewed_at = now_;
-      leases.start_extension(lease_, now_, redis_lock::detail::Extension::renewal);
-    }
-    for (bool is_done = false; !std::exchange(is_done, true);) {
-      leases.advance(now_);
-      for (std::size_t i = 0; i < nodes_.size(); ++i) {
-        while (leases.next_request_at(i) <= now_) {
-          if (!process.to[i].is_open && leases.nodes()[i].ids_to_release.empty()) {
-            is_done = is_done && leases.nodes()[i].reachability == Leases::Reachability::down;
-            leases.set_reachability(i, Leases::Reachability::down, {});
-            break;
-          }
-          const auto request = leases.take_request(i, now_);
-          process.to[i].is_open ? send(p, i, request) : release_later(p, i, request.id);
-        }
-      }
-    }
-    auto due = leases.next_advance_at();
-    for (std::size_t i = 0; i < nodes_.size(); ++i) {
-      if (process.to[i].is_open) due = std::min(due, leases.next_request_at(i));
-    }
-    if (leases.phase() == Phase::held)
-      due = std::min({due, leases.rule().held_until(), process.renewed_at + lease_ / 3});
-    if (leases.phase() == Phase::no_majority &&
-        !std::exchange(process.pauses, true))  // no majority works
-      schedule(p, now_ + milliseconds{50}, [=, this] { call_again(p); });
-    if (leases.phase() == Phase::idle && std::exchange(process.wants, false))
-      in(between(milliseconds{1}, milliseconds{10}),
-         [=, this] { call(p); });  // one try was in vain
+    auto due = process.released ? advance_release(p) : never;
+    due = std::min(due, process.leases->phase() == Phase::held ? advance_hold(p) : advance_call(p));
     if (due != never) {
       due = std::max(due, now_ + microseconds{1});
       if (process.woken <= now_ || due < process.woken) {
@@ -472,54 +499,194 @@ class QuorumSimulation : public Simulation {
     }
     judge(p);
   }
+  /// Does what QuorumChannels::queue_due_requests() does. Returns when to do so again.
+  [[nodiscard]] Time send_due_requests(std::size_t p, const LeasesPtr& leases) {
+    auto due = never;
+    for (bool has_changed = true; std::exchange(has_changed, false);) {
+      leases->advance(now_);
+      judge_tally(*leases);
+      due = leases->next_advance_at();
+      for (std::size_t i = 0; i < nodes_.size(); ++i) {
+        const auto& node = leases->nodes()[i];
+        const auto& to = processes_[p].to[i];
+        while (leases->next_request_at(i) <= now_) {
+          if (node.ids_to_release.empty()) {
+            has_changed = has_changed || to.reachability != node.reachability;
+            const bool is_new = leases->phase() == Phase::acquiring;
+            leases->set_reachability(i, to.reachability, is_new ? usual(to) : node.min_round_trip);
+            if (node.is_blpop_pending() && to.reachability == Reachability::down)
+              leases->waiter().abort_blpop();
+            if (!is_open(to)) break;
+          }
+          send_next_request(p, i, leases);
+          has_changed = has_changed || node.is_overdue;
+        }
+        if (leases->next_request_at(i) > now_) due = std::min(due, leases->next_request_at(i));
+      }
+    }
+    return due;
+  }
+  void send_next_request(std::size_t p, std::size_t i, const LeasesPtr& leases) {
+    const auto& to = processes_[p].to[i];
+    const auto request = leases->take_request(i, now_);
+    is_open(to) ? send(p, i, request, leases) : release_later(p, i, request.id);
+    if (to.is_overdue) leases->on_overdue(i);
+  }
+
+  /// Begins a call. Each has its own QuorumState, which gets what earlier calls have learnt.
   void call(std::size_t p) {
     auto& process = processes_[p];
     process.wants = true;
     process.called = now_;
-    call_again(p);
-  }
-  void call_again(std::size_t p) {
-    auto& process = processes_[p];
-    process.pauses = false;
+    process.leases = std::make_shared<Leases>(nodes_.size(), lease_);
+    // This process forgets its minority keys each time, and now and then the contention, too.
+    if (p % 3 == 2) process.memory = {process.memory.was_contended && chance(50), {}};
+    process.leases->waiter().memory.was_contended = process.memory.was_contended;
     if (process.polls) {
       const auto timeout = regime_ == Regime::maintenance ? milliseconds{300} : milliseconds{30};
-      process.leases.waiter().set_deadline(now_ + (chance(30) ? milliseconds{0} : timeout), now_);
+      process.deadline = chance(regime_ == Regime::timed ? 70 : 30) ? Time::min() : now_ + timeout;
+      judge_end_of_call(p);
+      if (chance(10))
+        in(between({}, timeout), [=, this, leases = process.leases] { cancel(p, leases); });
     }
-    // This process forgets its minority keys each time, and now and then the contention, too.
-    if (p % 3 == 2)
-      process.leases.waiter().memory = {process.leases.waiter().memory.was_contended && chance(50),
-                                        {}};
-    process.leases.start_acquisition(ids_, now_);
+    start_acquisition(p);
+  }
+  void start_acquisition(std::size_t p) {
+    auto& process = processes_[p];
+    process.pauses = false;
+    process.leases->waiter().set_deadline(process.deadline, now_);
+    process.leases->start_acquisition(ids_, now_, process.released ? process.released->id() : "");
     advance(p);
   }
+  void cancel(std::size_t p, const LeasesPtr& leases) {
+    if (leases->phase() != Phase::acquiring || processes_[p].is_paused) return;
+    leases->abandon_acquisition();
+    advance(p);
+  }
+  /// Does what Majority::Acquiring::step() does. Returns when to do so again.
+  [[nodiscard]] Time advance_call(std::size_t p) {
+    auto& process = processes_[p];
+    if (!process.wants || process.pauses) return never;
+    auto& leases = *process.leases;
+    auto& waiter = leases.waiter();
+    waiter.set_deadline(process.deadline, now_);
+    if (waiter.was_contended() && waiter.memory.minority_keys.empty())
+      waiter.memory.minority_keys = process.memory.minority_keys;
+    const auto due = send_due_requests(p, process.leases);
+    if (leases.duplicate_node() != redis_lock::detail::no_node) fail("a node seems a duplicate");
+    if (waiter.was_contended() || leases.phase() == Phase::held)
+      process.memory.was_contended = waiter.was_contended();
+    if (leases.phase() == Phase::acquiring) return due;
+    if (!waiter.memory.minority_keys.empty())
+      process.memory.minority_keys = waiter.memory.minority_keys;
+    if (leases.phase() == Phase::idle) {
+      process.wants = false;
+      in(between(milliseconds{1}, milliseconds{10}), [=, this] { call(p); });
+    } else if (leases.phase() != Phase::held) {
+      if (have_all_nodes_worked_since(process.called)) fail("a call finds no majority");
+      process.pauses = true;
+      schedule(p, now_ + milliseconds{50}, [=, this] { start_acquisition(p); });
+    }
+    return never;
+  }
+  /// Renews the lock. Among many faults, the holder sometimes shortens it with extend() instead.
+  [[nodiscard]] Time advance_hold(std::size_t p) {
+    auto& process = processes_[p];
+    auto& leases = *process.leases;
+    if (now_ >= process.renewed_at + lease_ / 3) {
+      process.renewed_at = now_;
+      process.extends = has_any_fault() && chance(20);
+      if (process.extends) {
+        leases.start_extension(lease_ / 2, now_);
+      } else {
+        leases.start_extension(lease_, now_, redis_lock::detail::Extension::renewal);
+      }
+    }
+    const auto due = send_due_requests(p, process.leases);
+    if (!leases.majority_result() && leases.majority_needs_failed_nodes() &&
+        std::exchange(process.extends, false))
+      leases.abandon_extension();
+    return std::min({due, leases.rule().held_until(), process.renewed_at + lease_ / 3});
+  }
+
   void finish(std::size_t p) {
     auto& process = processes_[p];
-    process.leases.start_release(now_);
+    if (process.released) end_release(p);
+    process.released =
+        std::exchange(process.leases, std::make_shared<Leases>(nodes_.size(), lease_));
+    process.released->start_release(now_);
+    process.released_at = now_;
     process.held_since = {};
     vacant_since_ = now_;
     process.broken_at = never;
     advance(p);
-    in(process.rest, [=, this] { call(p); });
+    if (process.defers_unlock) in(process.rest, [=, this] { call(p); });
+  }
+  /// Does what QuorumChannels::advance_release() does. Returns when to do so again.
+  [[nodiscard]] Time advance_release(std::size_t p) {
+    auto& process = processes_[p];
+    const auto due = send_due_requests(p, process.released);
+    const auto& released = *process.released;
+    const auto until = released.majority_result() ? released.release_awaits_first_node_until()
+                       : released.majority_needs_failed_nodes() ? process.released_at + lease_
+                                                                : never;
+    if (now_ < until) return std::min(due, until);
+    end_release(p);
+    return never;
+  }
+  void end_release(std::size_t p) {
+    auto& process = processes_[p];
+    for (std::size_t i = 0; i < nodes_.size(); ++i) {
+      while (process.released->next_request_at(i) != never)
+        send_next_request(p, i, process.released);
+    }
+    process.released = nullptr;
+    if (!process.defers_unlock) in(process.rest, [=, this] { call(p); });
   }
 
   // The judge:
 
   [[nodiscard]] bool holds(const Process& process) const {
-    return process.leases.phase() == Phase::held && now_ < process.leases.rule().held_until();
+    return process.leases->phase() == Phase::held && now_ < process.leases->rule().held_until();
   }
   [[nodiscard]] bool has_majority(const Process& process) const {
     std::size_t keys = 0;
     for (std::size_t i = 0; i < nodes_.size(); ++i)
       keys += now_ < nodes_[i].end && !nodes_[i].key.empty() &&
-                      nodes_[i].key == process.leases.nodes()[i].key.id()
+                      nodes_[i].key == process.leases->nodes()[i].key.id()
                   ? 1U
                   : 0U;
     return keys >= redis_lock::detail::majority_of(nodes_.size());
   }
+  /// The connections get 3 s to recover from the last fault.
+  [[nodiscard]] bool have_all_nodes_worked_since(Time time) const {
+    return regime_ == Regime::fair || regime_ == Regime::timed ||
+           time - milliseconds{3000} > calm_since_;
+  }
+  /// Checks, when its time has come, that the call which the process has just begun has ended.
+  void judge_end_of_call(std::size_t p) {
+    const auto& process = processes_[p];
+    if (!have_all_nodes_worked_since(now_)) return;
+    const auto round_trip = 2 * most_transit(process.longest_way);
+    const auto end =
+        std::max(now_, process.deadline) + most_late_round_trips * round_trip + most_pauses;
+    in(end - now_, [this, leases = process.leases] {
+      if (leases->phase() == Phase::acquiring) fail("a call outlasts its deadline");
+    });
+  }
+  /// Checks that a node which has granted the key does not also count as taken, or as still to
+  /// reply to a SET.
+  void judge_tally(const Leases& leases) const {
+    if (leases.phase() != Phase::acquiring) return;
+    for (const auto& node : leases.nodes()) {
+      if (node.key.exists() && (!node.other_id.empty() || node.must_retry_set))
+        fail("a node counts twice");
+    }
+  }
   /// Checks what the process makes of a request that has made or found its key.
   void judge_key(std::size_t i, const Sent& sent, const Found& found) {
     auto& process = processes_[sent.process];
-    const auto& node = process.leases.nodes()[i];
+    const auto& node = process.leases->nodes()[i];
     if (!node.key.exists() || node.key.id() != sent.request.id ||
         sent.request.kind == Kind::release)
       return;
@@ -528,7 +695,7 @@ class QuorumSimulation : public Simulation {
   }
   /// Checks that a key counts only when a majority was found unbroken after its grant.
   void judge_joins(Process& process) const {
-    const auto& leases = process.leases;
+    const auto& leases = *process.leases;
     const auto may_count = [&](const Connection& to) {
       const auto confirms = [&](const Connection& other) {
         return other.counts && other.key.at >= to.key.granted_at;
@@ -560,14 +727,14 @@ class QuorumSimulation : public Simulation {
   }
   void judge(std::size_t p) {
     auto& process = processes_[p];
-    if (process.leases.phase() != Phase::held) return;
+    if (process.leases->phase() != Phase::held) return;
     if (std::exchange(process.wants, false)) begin_to_hold(p);
     judge_joins(process);
     if (process.broken_at != never &&
-        process.leases.rule().held_until() > process.broken_at + lease_)
+        process.leases->rule().held_until() > process.broken_at + lease_)
       fail("a lock that another process has held in between seems never lost");
-    const auto verdict = process.leases.majority_result();
-    const bool is_lost = now_ >= process.leases.rule().held_until() ||
+    const auto verdict = process.leases->majority_result();
+    const bool is_lost = now_ >= process.leases->rule().held_until() ||
                          (verdict && redis_lock::detail::is_lost(*verdict));
     if (!is_lost || process.held_since == Time{}) return;
     ++process.losses;
@@ -579,16 +746,16 @@ class QuorumSimulation : public Simulation {
     auto& process = processes_[p];
     trace(": ", p, " holds it");
     process.held_since = process.renewed_at = now_;
-    process.leases.set_auto_renewal_end(never);
+    process.leases->set_auto_renewal_end(never);
     ++process.turns;
     for (std::size_t i = 0; i < nodes_.size(); ++i)
-      process.to[i].counts = process.leases.nodes()[i].key.exists();
+      process.to[i].counts = process.leases->nodes()[i].key.exists();
     if (regime_ == Regime::fair) judge_order(p);
     if (regime_ == Regime::paused) judge_vacancy();
     vacant_since_ = never;
-    const auto& all = process.leases.nodes();
+    const auto& all = process.leases->nodes();
     const auto gives_no_more = [](const auto& node) { return node.late_grants_in_a_row > 1; };
-    if (process.leases.rule().held_until() - now_ < lease_ / 3 &&
+    if (process.leases->rule().held_until() - now_ < lease_ / 3 &&
         std::none_of(all.begin(), all.end(), gives_no_more))
       fail("little is left of a new lease");
     const auto is_claim = [](const auto& node) { return node.key.is_claim(); };
@@ -603,7 +770,7 @@ class QuorumSimulation : public Simulation {
       if (has_majority(other)) process.broken_at = now_;
     }
     process.longest = std::max(process.longest, now_ - process.called);
-    if (regime_ == Regime::amnesia && !is_calm_ && chance(5)) {
+    if (regime_ == Regime::amnesia && calm_since_ == never && chance(5)) {
       in(between({}, milliseconds{20}), [this] {
         nodes_[any_of(nodes_.size())].key.clear();
         ++faults_;
@@ -653,14 +820,19 @@ class QuorumSimulation : public Simulation {
     }
     if (!node.is_up || (node.is_frozen && way != 4)) return time;
     ++faults_;
-    if (way == 0) freeze(i, time);
+    if (way == 0 && chance(70)) {
+      freeze(i, time);
+    } else if (way == 0) {
+      trace(": ", i, " refuses");
+      node.refuses_until = now_ + time;
+    }
     if (way == 1 || way == 3) restart(i, time, way == 3);
     if (way != 4) return time;
     node.key.clear();
     return {};
   }
   void do_harm() {
-    if (is_calm_) return;
+    if (calm_since_ != never) return;
     if (chance(20)) {  // one process is cut off. What it sent last may still arrive
       const auto p = any_of(processes_.size());
       processes_[p].cut_off_until = now_ + between({}, 2 * lease_);
@@ -674,9 +846,10 @@ class QuorumSimulation : public Simulation {
   }
   /// All nodes are there from now on. Then each process must get the lock again.
   void mend() {
-    is_calm_ = true;
+    calm_since_ = now_;
     for (std::size_t i = 0; i < nodes_.size(); ++i) {
       nodes_[i].is_up = true;
+      nodes_[i].refuses_until = {};
       thaw(i);
     }
     for (auto& process : processes_) {
@@ -692,7 +865,7 @@ class QuorumSimulation : public Simulation {
                          [p](const Sent& each) { return each.process == p; });
     };
     auto& process = processes_[p];
-    const auto& mine = process.leases.nodes();
+    const auto& mine = process.leases->nodes();
     const auto is_voting = [](const auto& node) {
       return node.key.exists() || node.key.pending_write() == Kind::set;
     };
@@ -747,7 +920,7 @@ class QuorumSimulation : public Simulation {
   std::deque<Process> processes_;
   Duration slowest_{};
   Time vacant_since_ = never;  // when the latest holder released the lock; never: it is held
-  bool is_calm_ = false;
+  Time calm_since_ = never;    // when mend() has ended all faults
 };
 
 }  // namespace redis_lock_test

@@ -172,6 +172,21 @@ TEST_F(QuorumStates, CountAJoiningNodeOnlyAfterAMajorityIsConfirmedAgain) {
   EXPECT_EQ(leases.majority_result(), ScriptResult::gone);
 }
 
+/// Two of the three nodes have the key, and yet the lock is lost. The late key could count only
+/// once both other nodes had been confirmed after its grant.
+TEST_F(QuorumStates, AreLostIfANodeOfABareMajorityFreezesBeforeALateKeyCounts) {
+  const auto end = leases.rule().held_until();
+  answer(2, leases.take_request(2, start + 30ms), grant, start + 31ms);
+  leases.start_extension(3s, start + 1s, redis_lock::detail::Extension::renewal);
+  (void)leases.take_request(0, start + 1s);  // gets no reply
+  for (std::size_t i = 1; i < 3; ++i) {
+    answer(i, leases.take_request(i, start + 1s), grant, start + 1001ms);
+    EXPECT_EQ(leases.describe_result(i), "has it");
+  }
+  EXPECT_FALSE(leases.majority_result());
+  EXPECT_EQ(leases.rule().held_until(), end);
+}
+
 TEST_F(QuorumStates, GainNoTimeFromAnExtensionThatANodeRefuses) {
   const auto end = leases.rule().held_until();
   leases.start_extension(1h, start + 100ms);
@@ -554,6 +569,43 @@ TEST_F(WaiterOnNodes, CountsNoClaimAsALease) {
   EXPECT_GT(leases.rule().held_until(), start + 5s);
 }
 
+/// A single try that has overtaken the release of the same lock object on the first node.
+class TryAfterOwnRelease : public ThreeNodes {
+ protected:
+  TryAfterOwnRelease() {
+    const auto previous_id = ids.next();
+    once.waiter().set_deadline(start, start);
+    once.start_acquisition(ids, start, previous_id);
+    for (std::size_t i = 0; i < 3; ++i) votes.push_back(once.take_request(i, start));
+    once.on_reply(0, votes[0], {ScriptResult::other_holder, previous_id, 1s}, start);
+    once.advance(start);
+  }
+
+  QuorumState once{3, 3s};
+  std::vector<NodeRequest> votes;
+};
+
+TEST_F(TryAfterOwnRelease, GivesUpIfItGetsOnlyThatNode) {
+  const auto now = once.next_request_at(0);
+  ASSERT_LT(now, start + 100ms);
+  const auto retry = once.take_request(0, now);
+  for (std::size_t i = 1; i < 3; ++i) {
+    once.on_reply(i, votes[i], refusal, now);
+    if (i == 1) once.advance(now);
+  }
+  once.on_reply(0, retry, grant, now);
+  once.advance(now);
+  EXPECT_EQ(once.phase(), QuorumState::Phase::idle);
+  EXPECT_EQ(once.take_request(0, now).kind, Kind::release);
+}
+
+TEST_F(TryAfterOwnRelease, DoesNotTakeThatNodeForAMajority) {
+  once.set_reachability(0, QuorumState::Reachability::slow, {});
+  for (std::size_t i = 1; i < 3; ++i) once.on_failure(i, votes[i], /*is_refusal=*/true, start);
+  once.advance(start);
+  EXPECT_EQ(once.phase(), QuorumState::Phase::no_majority);
+}
+
 TEST(QuorumStatesWhileNodesConnect, WaitForANodeThatConnectsRightAfterTheMajority) {
   const IdSource ids;
   const Time start{1s};
@@ -580,19 +632,21 @@ TEST(QuorumStatesWhileNodesConnect, WaitForANodeThatConnectsRightAfterTheMajorit
 /// Runs a few seeds, which fail if any part of the majority rule or of the queueing is removed.
 class SimulatedQuorum : public ::testing::TestWithParam<Regime> {};
 std::string name_of_regime(const ::testing::TestParamInfo<Regime>& info) {
-  constexpr const char* names[]{"fair", "wild", "amnesia", "minority", "maintenance", "paused"};
+  constexpr const char* names[]{"fair",        "wild",   "amnesia", "minority",
+                                "maintenance", "paused", "timed"};
   return names[static_cast<int>(info.param)];
 }
 INSTANTIATE_TEST_SUITE_P(, SimulatedQuorum,
                          ::testing::Values(Regime::fair, Regime::wild, Regime::amnesia,
-                                           Regime::minority, Regime::maintenance, Regime::paused),
+                                           Regime::minority, Regime::maintenance, Regime::paused,
+                                           Regime::timed),
                          name_of_regime);
 
 TEST_P(SimulatedQuorum, KeepsItsPromises) {
   for (const auto seed : Simulation::seeds(GetParam() == Regime::maintenance ? 4 : 7)) {
     QuorumSimulation simulation{seed, GetParam()};
     try {
-      simulation.run(40s);
+      simulation.run(GetParam() == Regime::timed ? 5s : 40s);
     } catch (const QuorumSimulation::Failed& failure) {
       ADD_FAILURE() << "seed " << seed << ": " << failure.what();
     }
