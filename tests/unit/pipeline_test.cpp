@@ -2,6 +2,7 @@
 
 #include <array>
 #include <functional>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -69,6 +70,41 @@ TEST_F(Pipelining, SkipsTheRepliesToSeveralDeferredReleases) {
   sockets.peer_sends(":0\r\n:0\r\n+OK\r\n:0\r\n+PONG\r\n");
   EXPECT_EQ(connection.exchange(ping).front().text, "PONG");
   EXPECT_TRUE(connection.usable());
+}
+
+/// If the pending requests were moved up after each reply, each would be answered at one address.
+TEST_F(Pipelining, MovesThePendingRequestsOnlyRarely) {
+  struct AddressCounter final : ReplyObserver {
+    void on_reply(SentRequest& request, const Reply&, bool) override {
+      most = std::max(most, ++uses[&request]);
+    }
+    std::map<const SentRequest*, int> uses;
+    int most = 0;
+  };
+  const auto counter = std::make_shared<AddressCounter>();
+  connection.set_observer(counter);
+  std::string replies;
+  for (int i = 0; i < 1000; ++i, replies += ":0\r\n") send_unawaited("");
+  sockets.peer_sends(replies + "+PONG\r\n");
+  EXPECT_EQ(connection.exchange(ping).front().text, "PONG");
+  EXPECT_LE(counter->most, 10) << "each move halves the pending requests";
+}
+
+TEST_F(Pipelining, ForgetsAnAnsweredRequestWhileManyOthersArePending) {
+  const auto start = Time::clock::now();
+  (void)connection.send("", 1, start, {/*blocks_reuse=*/true});
+  defer_release();
+  while (connection.may_defer_release())
+    (void)connection.send("", 1, start + 1h, {/*blocks_reuse=*/false});
+  sockets.peer_sends(":0\r\n:0\r\n");
+  ASSERT_TRUE(eventually([&] {
+    connection.receive();
+    return connection.next_reply(1) != nullptr;
+  }));
+  EXPECT_TRUE(connection.is_reusable());
+  EXPECT_FALSE(connection.has_pending_releases());
+  EXPECT_TRUE(connection.oldest_pending_request_at() == start + 1h);
+  EXPECT_TRUE(connection.may_defer_release());
 }
 
 TEST_F(Pipelining, EndsWithASurplusReply) {
