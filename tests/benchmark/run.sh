@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures the figures of docs/performance.md, and prints its tables:
-#   tests/benchmark/run.sh                  all parts, in about 6 minutes
+#   tests/benchmark/run.sh                  all parts, in about 7 minutes
 #   tests/benchmark/run.sh handoff shared   only these parts; earlier results of the others are kept
 #   tests/benchmark/run.sh --publish ...    also writes that page, its plot and the README's figures
 # The time does not include the build. Use an idle machine with at least two cores.
@@ -17,8 +17,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 results=build/benchmark
 binaries=build/gcc/tests/benchmark
-all_parts=(comparison requests operations handoff waiting quorum shared fairness transfers deadlines commands renewal
-  failover tls compile_time)
+all_parts=(comparison requests operations handoff waiting quorum rejoin shared fairness transfers deadlines commands
+  renewal failover tls compile_time)
 source tests/support/common.sh
 
 # time_compilation <case> <argument of g++>...: compiles one file, and prints the CPU seconds that this took as one
