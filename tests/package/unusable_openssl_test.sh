@@ -40,6 +40,20 @@ expect_cmake_says "$cannot_link" 'add_link_options($<$<CONFIG:Release>:-static>)
 expect_cmake_says "$cannot_link" \
   'add_link_options($<$<STREQUAL:$<TARGET_PROPERTY:TYPE>,EXECUTABLE>:-static>)' "$with_command"
 
+# A static configuration matters only if the generator can build it.
+static_release=('set(CMAKE_EXE_LINKER_FLAGS_RELEASE -static)' "$with_command")
+both='set(CMAKE_CONFIGURATION_TYPES Debug Release)'
+expect_cmake_says "$on" "$both" 'set(CMAKE_BUILD_TYPE Debug)' "${static_release[@]}"
+if command -v ninja >/dev/null; then
+  (
+    work+=/multi_config
+    mkdir "$work"
+    options+=(-G 'Ninja Multi-Config')
+    expect_cmake_says "$cannot_link" "$both" 'set(CMAKE_BUILD_TYPE Debug)' "${static_release[@]}"
+    expect_cmake_says "$on" 'set(CMAKE_CONFIGURATION_TYPES Debug)' "${static_release[@]}"
+  )
+fi
+
 # A project that chooses TLS itself may use it only in a library.
 expect_cmake_says "$on" "$static" "$as_package COMPONENTS tls)"
 expect_cmake_says "$on" "$static" "$as_package OPTIONAL_COMPONENTS tls)"
