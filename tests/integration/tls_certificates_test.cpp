@@ -31,9 +31,10 @@ TEST_F(TlsServer, OfAnotherAuthorityIsRefused) {
 }
 
 TEST_F(TlsServer, IsCheckedAgainstSystemAuthoritiesByDefault) {
-  EXPECT_THAT(refusal(server.endpoint()),
-              AllOf(HasSubstr("set ca_file"), HasSubstr("ca_file=<path>"),
-                    HasSubstr("ca-certificates"), Not(HasSubstr("insecure"))));
+  EXPECT_THAT(
+      refusal(server.endpoint()),
+      AllOf(HasSubstr("set ca_file"), HasSubstr("ca_file=<path>"), HasSubstr("ca-certificates"),
+            Not(HasSubstr("insecure")), Not(HasSubstr(") ("))));
   Child child{[&] {
     set_variable("SSL_CERT_FILE", authority.ca_file().c_str());
     Lock lock{server.uri("connect_timeout=5s"), "x"};
@@ -129,6 +130,23 @@ TEST_F(TlsServer, OfAnotherNameIsRefusedWithTheNameToAskFor) {
   auto asked = endpoint_of(unnamed);
   asked.host = "localhost";
   EXPECT_THAT(refusal(asked), AllOf(HasSubstr("set server_name"), Not(HasSubstr("lists"))));
+}
+
+TEST_F(TlsServer, OfAnotherNameInAClusterOrWithSentinelIsAskedToAnnounceItsName) {
+  const auto named = showing(authority.issue("DNS:redis.example"));
+  const auto single = endpoint_of(named);
+  auto cluster = single, watched = single;
+  cluster.cluster = {{single.host, single.port}};
+  watched.sentinel = redis_lock::Sentinel{cluster.cluster, "master"};
+  const auto as_for_one = AllOf(HasSubstr("set server_name"), HasSubstr("\"redis.example\"; "));
+  EXPECT_THAT(refusal(cluster),
+              AllOf(as_for_one, HasSubstr("cluster-announce-hostname"),
+                    HasSubstr("cluster-preferred-endpoint-type hostname)"),
+                    HasSubstr("leave server_name out"), Not(HasSubstr("replica-announce-ip"))));
+  EXPECT_THAT(refusal(watched),
+              AllOf(as_for_one, HasSubstr("replica-announce-ip"), HasSubstr("announce-hostnames"),
+                    HasSubstr("leave server_name out"), Not(HasSubstr("cluster-announce"))));
+  EXPECT_THAT(refusal(single), Not(HasSubstr("announce")));
 }
 
 TEST_F(TlsServer, ThatHasSpokenTlsIsNotSuspectedOfAnotherProtocol) {

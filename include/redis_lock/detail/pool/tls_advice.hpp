@@ -14,6 +14,8 @@
 #include <memory>
 #include <string>
 
+#include <redis_lock/endpoint.hpp>
+
 namespace redis_lock::detail {
 
 /// Returns advice if the first error in this thread's OpenSSL queue shows that a file has no PEM
@@ -55,25 +57,43 @@ namespace redis_lock::detail {
   return {};
 }
 
+/// Returns the end of the advice on a wrong name, which is empty for a single server. With a
+/// cluster or Sentinel, the server_name that suits one certificate can fail at the next server.
+[[nodiscard]] inline const char* advice_on_several_servers(const Endpoint& endpoint) {
+  if (endpoint.sentinel) {
+    return "; but if the servers and sentinels share no name, leave server_name out, write host "
+           "names in the URI and in sentinel monitor, give each server replica-announce-ip <its "
+           "name>, and turn on resolve-hostnames and announce-hostnames in each sentinel";
+  }
+  if (endpoint.cluster.empty()) return "";
+  return "; but if the nodes share no name, leave server_name out, write host names in the URI, "
+         "and give each node cluster-announce-hostname <its name> and "
+         "cluster-preferred-endpoint-type hostname";
+}
+
 /// Returns advice on the reason for which OpenSSL has refused the server's certificate.
-/// `has_ca_file` is false if the system's authorities were used.
-[[nodiscard]] inline std::string advice_on_certificate(const SSL& session, bool has_ca_file) {
+/// `configured` is the Client's endpoint, with its cluster nodes or sentinels.
+[[nodiscard]] inline std::string advice_on_certificate(const SSL& session,
+                                                       const Endpoint& configured) {
   switch (::SSL_get_verify_result(&session)) {
     case X509_V_ERR_HOSTNAME_MISMATCH:
     case X509_V_ERR_IP_ADDRESS_MISMATCH: {
       const auto host = host_in_certificate(session);
       return " (if this is the right server, set server_name to a name that its certificate "
              "covers" +
-             (host.empty() ? ")" : "; the certificate lists \"" + host + "\")");
+             (host.empty() ? "" : "; the certificate lists \"" + host + '"') +
+             advice_on_several_servers(configured) + ')';
     }
     case X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT:
     case X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN:
     case X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT:
     case X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY:
     case X509_V_ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE:
-      if (has_ca_file) return " (ca_file must contain the authority that has issued it)";
-      return " (set ca_file to the certificate of the server's authority; for a public authority, "
-             "install the package ca-certificates) (in a URI, add the parameter ca_file=<path>)";
+      if (!configured.tls->ca_file.empty())
+        return " (ca_file must contain the authority that has issued it)";
+      return " (set ca_file to the certificate of the server's authority; in a URI, add the "
+             "parameter ca_file=<path>; for a public authority, install the package "
+             "ca-certificates)";
     default: return {};
   }
 }
