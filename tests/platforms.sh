@@ -4,8 +4,9 @@
 #   tests/platforms.sh trixie                 these only
 # The unit, integration and conformance tests are built with g++ and the newest clang. They run on
 # Redis, and on Valkey if the release has it. libc++ is tested only with some examples, because
-# Debian's GoogleTest needs libstdc++. The script ends with a table, which tests/README.md
-# summarises.
+# Debian's GoogleTest needs libstdc++. On sid, which has the newest compilers, g++ also compiles the
+# whole library optimised and with warnings as errors, and clang checks the annotations of
+# std::scoped_lock with libc++. The script ends with a table, which tests/README.md summarises.
 #
 # Run it manually, as root. Each release takes about ten minutes. debootstrap creates a minimal
 # system for each under build/platforms/, from this machine's apt mirror. The systems are kept for
@@ -124,6 +125,17 @@ test_with() {
   done
 }
 
+# compile_with <compiler> <what> <pattern>: runs the matching tests of tests/compile, in the build
+# folder that test_with has configured.
+compile_with() {
+  local version log=$folder/$1.compile.log
+  version=$(inside "$1" -dumpfullversion -dumpversion)
+  heading "$release: $1 $version, $2"
+  inside ctest --test-dir "/srv/build/$1" -C Long -R "^compile\\.$3" -j "$(nproc)" --no-tests=error \
+    --output-on-failure >"$log" 2>&1 || true
+  row "$1 $version, $2" "" "$log"
+}
+
 # Builds and runs some examples with libc++. That library is linked statically, because Debian 13 has
 # only an older shared one for its newest clang.
 examples_with_libcxx() {
@@ -154,6 +166,10 @@ for release in "$@"; do
   test_with g++
   test_with "${clang/clang/clang++}"
   examples_with_libcxx
+  if [[ $release == sid ]]; then
+    compile_with g++ "optimised: warnings" optimised
+    compile_with "${clang/clang/clang++}" "libc++: annotations" scoped_lock_annotations.libcxx
+  fi
 done
 
 heading "$(date -u +%F)"
