@@ -343,11 +343,15 @@ TEST_P(EndedWaits, DistinguishTimeoutFromCancellation) {
   EXPECT_TRUE(ended.empty()) << "it has acquired";
   servers.block();
   EXPECT_FALSE(user.try_once());
+  const auto called_at = std::chrono::steady_clock::now();
   EXPECT_FALSE(user.try_for(30ms));
+  const auto call_time = std::chrono::steady_clock::now() - called_at;
+  EXPECT_GE(call_time, 30ms);
   ASSERT_TRUE(servers.are_waiting(0)) << "a node of a quorum may still count the ended wait";
   std::stop_source stop;
   auto waits = user.start_acquire(stop.get_token());
   ASSERT_TRUE(servers.are_waiting(1));
+  std::this_thread::sleep_for(30ms);  // the duration must include this time
   stop.request_stop();
   EXPECT_FALSE(waits.get());
   ASSERT_EQ(ended.size(), 3U);
@@ -359,8 +363,11 @@ TEST_P(EndedWaits, DistinguishTimeoutFromCancellation) {
   EXPECT_EQ(ended[0].kind, EndedWait::Kind::timed_out);
   EXPECT_GT(ended[0].duration, 0ns);
   EXPECT_EQ(ended[1].kind, EndedWait::Kind::timed_out);
-  EXPECT_GE(ended[1].duration, 30ms);
+  // The duration starts after the deadline was computed, so it can be below the time limit.
+  EXPECT_GT(ended[1].duration, 0ns);
+  EXPECT_LE(ended[1].duration, call_time);
   EXPECT_EQ(ended[2].kind, EndedWait::Kind::cancelled);
+  EXPECT_GE(ended[2].duration, 30ms);
 }
 
 TEST_P(EndedWaits, ReportTheErrorOfAFailedOperation) {
