@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # A build continues without TLS if it cannot use the OpenSSL that CMake finds, and keeps TLS if it
-# can. The projects are only configured, all in one build folder, so a stale result fails the test.
+# can. The projects are only configured, in one build folder for each generator, so a stale result
+# fails the test.
 #   unusable_openssl_test.sh <folder of the project> <directory to work in> <option of cmake>...
 set -euo pipefail
 # shellcheck source=tests/package/checks.sh
@@ -45,13 +46,10 @@ static_release=('set(CMAKE_EXE_LINKER_FLAGS_RELEASE -static)' "$with_command")
 both='set(CMAKE_CONFIGURATION_TYPES Debug Release)'
 expect_cmake_says "$on" "$both" 'set(CMAKE_BUILD_TYPE Debug)' "${static_release[@]}"
 if command -v ninja >/dev/null; then
-  (
-    work+=/multi_config
-    mkdir "$work"
-    options+=(-G 'Ninja Multi-Config')
-    expect_cmake_says "$cannot_link" "$both" 'set(CMAKE_BUILD_TYPE Debug)' "${static_release[@]}"
-    expect_cmake_says "$on" 'set(CMAKE_CONFIGURATION_TYPES Debug)' "${static_release[@]}"
-  )
+  options+=(-G 'Ninja Multi-Config' -B "$work/multi_config")  # the last -G and -B count
+  expect_cmake_says "$cannot_link" "$both" 'set(CMAKE_BUILD_TYPE Debug)' "${static_release[@]}"
+  expect_cmake_says "$on" 'set(CMAKE_CONFIGURATION_TYPES Debug)' "${static_release[@]}"
+  options=("$@" -DCMAKE_BUILD_TYPE=Release)
 fi
 
 # A project that chooses TLS itself may use it only in a library.
