@@ -1,4 +1,4 @@
-// The longest time of a call in a queue of TLS handshakes, as docs/errors.md states it. The real
+// The longest time of a call in a queue of TLS handshakes, as docs/internals/architecture.md states it. The real
 // queue and the real RetryPolicy run in virtual time.
 
 #include <list>
