@@ -227,6 +227,9 @@ TEST_F(QuorumConnections, ThatBecomeUnresponsiveDoNotLoseAPendingRelease) {
                   leased_for(600s)};
   ASSERT_TRUE(nodes.hold_on_all(lock));
   const auto id = nodes.values(key).at(2);
+  // A node's last 16 round trips decide when its reply is overdue. If a slow handshake were among
+  // them, the connection would time out and be closed before the test sets the key below.
+  for (int i = 0; i < 32; ++i) lock.extend();
   std::this_thread::sleep_for(300ms);  // the replies to the extension are read
   // The last node's connection dies with a read pending. The release follows on that connection.
   proxies.at(2).silence_connections();
