@@ -130,7 +130,7 @@ class QuorumSimulation : public Simulation {
     Request request;
     std::size_t process;
     unsigned connection;
-    LeasesPtr leases;  // gets the reply; null for a release that the queue of releases sends
+    LeasesPtr leases;  // gets the reply; null if no operation awaits the reply
   };
   struct Node {
     std::string key;
@@ -348,7 +348,7 @@ class QuorumSimulation : public Simulation {
   void arrive(std::size_t i, const Sent& sent) {
     const bool is_stale = processes_[sent.process].to[i].number != sent.connection;
     if (!nodes_[i].is_up && !is_stale) cut(sent.process, i);  // it stopped while that was opened
-    if (is_stale && chance(50)) return;  // lost with its connection
+    if (is_stale && chance(50)) return;                       // lost with its connection
     if (is_stale && chance(30))
       return in(between({}, milliseconds{600}), [=, this] { run(i, sent); });
     run(i, sent);
@@ -369,7 +369,7 @@ class QuorumSimulation : public Simulation {
       answer(i, given_up, false);
     }
     if (now_ < node.refuses_until)
-      return reply(i, sent, [=, this] { report_failure(i, sent, true); });
+      return reply(i, sent, [=, this](const Sent& refused) { report_failure(i, refused, true); });
     const bool is_theirs = !node.key.empty() && node.key == request.id;
     switch (request.kind) {
       case Kind::blpop_then_set:
@@ -458,13 +458,15 @@ class QuorumSimulation : public Simulation {
       answer.holder_ttl = std::chrono::ceil<milliseconds>(std::max(Duration{}, node.end - now_));
     }
     const Found found{node.granted_at, now_, node.end};
-    reply(i, sent, [=, this] {
-      if (sent.leases) sent.leases->on_reply(i, sent.request, answer, now_);
+    reply(i, sent, [=, this](const Sent& answered) {
+      if (!answered.leases) return;
+      answered.leases->on_reply(i, sent.request, answer, now_);
       if (is_theirs) judge_key(i, sent, found);
     });
   }
-  /// Carries a reply to the process, which then calls `apply`, unless the connection has ended.
-  void reply(std::size_t i, const Sent& sent, std::function<void()> apply) {
+  /// Carries a reply to the process, unless the connection has ended. The process then calls `apply`
+  /// with its own record of the request.
+  void reply(std::size_t i, const Sent& sent, std::function<void(const Sent&)> apply) {
     auto& to = processes_[sent.process].to[i];
     if (to.number != sent.connection) return;
     to.returns = std::max(to.returns + microseconds{1}, now_ + transit(to.way));
@@ -473,9 +475,10 @@ class QuorumSimulation : public Simulation {
       if (here.number != sent.connection) return;
       const auto mine =
           std::find_if(here.unanswered.begin(), here.unanswered.end(), is_same_as(sent));
-      if (mine != here.unanswered.end()) here.unanswered.erase(mine);
+      const auto answered = *mine;
+      here.unanswered.erase(mine);
       here.is_overdue = false;
-      apply();
+      apply(answered);
       advance(sent.process);
     });
   }
@@ -533,6 +536,15 @@ class QuorumSimulation : public Simulation {
     if (to.is_overdue) leases->on_overdue(i);
   }
 
+  /// Ends an operation on `leases`, which then gets no more replies to that operation's requests.
+  void ignore_replies(std::size_t p, const LeasesPtr& leases) {
+    for (auto& to : processes_[p].to) {
+      for (auto& sent : to.unanswered) {
+        if (sent.leases == leases) sent.leases = nullptr;
+      }
+    }
+  }
+
   /// Begins a call. Each has its own QuorumState, which gets what earlier calls have learnt.
   void call(std::size_t p) {
     auto& process = processes_[p];
@@ -577,6 +589,7 @@ class QuorumSimulation : public Simulation {
     if (waiter.was_contended() || leases.phase() == Phase::held)
       process.memory.was_contended = waiter.was_contended();
     if (leases.phase() == Phase::acquiring) return due;
+    ignore_replies(p, process.leases);
     if (!waiter.memory.minority_keys.empty())
       process.memory.minority_keys = waiter.memory.minority_keys;
     if (leases.phase() == Phase::idle) {
@@ -615,6 +628,7 @@ class QuorumSimulation : public Simulation {
     process.released =
         std::exchange(process.leases, std::make_shared<Leases>(nodes_.size(), lease_));
     process.released->start_release(now_);
+    ignore_replies(p, process.released);
     process.released_at = now_;
     process.held_since = {};
     vacant_since_ = now_;
