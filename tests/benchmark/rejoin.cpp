@@ -17,14 +17,12 @@ using namespace redis_lock_benchmark;
 double rejoin_cpu_ms(int count) {
   redis_lock_test::QuorumServers nodes{3};
   const auto clients = nodes.clients();
-  redis_lock::Options options;
-  options.expire = 15s;
   std::deque<redis_lock::QuorumLock> locks;
-  for (int i = 0; i < count; ++i) locks.emplace_back(clients, std::to_string(i), options).lock();
+  for (int i = 0; i < count; ++i) locks.emplace_back(clients, std::to_string(i)).lock();
 
   // Each lock finds the node down with its first renewal. The rejoin ends before the second one.
   nodes.server(2).kill();
-  std::this_thread::sleep_for(options.expire / 3 + 500ms);
+  std::this_thread::sleep_for(redis_lock::Options{}.expire / 3 + 500ms);
   nodes.server(2).restart();
   const auto cpu_before = std::clock();
   const auto has_all_keys = [&] {
@@ -42,7 +40,7 @@ double rejoin_cpu_ms(int count) {
 }  // namespace
 
 int main() {
-  for (int i = 0; i < repetitions(5); ++i) {
+  for (int i = 0; i < repetitions(3); ++i) {
     const auto few = rejoin_cpu_ms(1000);
     const auto many = rejoin_cpu_ms(10'000);
     report("rejoin_cpu_ms", "1,000 locks", few);

@@ -174,7 +174,7 @@ def many_locks_table() -> Table:
         ["what is measured", "unit", "result"],
         ["CPU that a process uses to renew 10,000 held locks", "% of one core",
          ("renewal_cpu_percent", "10,000 locks")],
-        ["CPU that a process uses when a node of its 1,000 `QuorumLock`s returns empty", "ms",
+        ["CPU that a process uses when a node of its 1,000 `QuorumLock`s restarts without its data", "ms",
          ("rejoin_cpu_ms", "1,000 locks")],
         ["The same with 10,000 locks, relative to 1,000", "time ratio", ("rejoin_cpu_growth", "10,000 over 1,000")],
         ["Acquiring 1,500 free locks at once with `async_lock()` and a round trip of 100 ms, relative to 1,500 raw "
