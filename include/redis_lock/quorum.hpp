@@ -49,8 +49,7 @@ namespace redis_lock {
 ///
 /// **Timeouts.** A node whose reply is needed gets expire/10 or 20 ms, whichever is more, but no
 /// longer than the smallest of all connect_timeout and command_timeout. A distant node gets four
-/// times as long as its latest replies took. The time restarts with each reply to an earlier request
-/// of the same caller. Opening a new connection has a separate timeout.
+/// times as long as its latest replies took. Opening a new connection has a separate timeout.
 ///
 /// **Loss.** A lock can be lost while it is held: its lease expires, or a majority of the nodes no
 /// longer has its key. A key that was set late needs a few more round trips to count, so until then

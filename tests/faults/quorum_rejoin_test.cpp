@@ -101,17 +101,6 @@ TEST_F(RejoiningNode, HasAllItsRepliesReadInOneStep) {
   EXPECT_TRUE(channel.is_idle());
 }
 
-TEST_F(RejoiningNode, GetsAWholeTimeoutAfterEachReply) {
-  auto channel = open_channel();
-  send_releases(channel, 2, 1);
-  const auto before_reply = Clock::now();
-  // The second reply becomes overdue first, and the channel then waits for the request to fail.
-  EXPECT_TRUE(eventually([&] {
-    channel.receive();
-    return channel.send() >= before_reply + 1min;
-  }));
-}
-
 /// A separate pass for the releases would put both of them before the SETs.
 TEST_F(RejoiningNode, CostsTheKeeperOneVisitOfEachLease) {
   struct : redis_lock::detail::Loop::Job {
