@@ -1,10 +1,8 @@
-// The work for a node that has the requests of many QuorumLocks pending, as after its restart.
+// The keeper's work for a node that lacks the keys of held QuorumLocks, as after its restart.
 
 #include <algorithm>
-#include <atomic>
 #include <memory>
 #include <string>
-#include <vector>
 
 #include <redis_lock/detail/client/client_state.hpp>
 #include <redis_lock/detail/quorum/node_set.hpp>
@@ -14,15 +12,16 @@
 namespace redis_lock_test {
 namespace {
 
-/// Leases that lack the key on the last of three nodes. The test chooses that node's replies.
+/// A keeper whose last node of three accepts connections, and then answers no request.
 class RejoiningNode : public ::testing::Test {
  protected:
-  using Clock = redis_lock::detail::Clock;
   using LeasePtr = redis_lock::detail::QuorumLeasePtr;
-  using NodeChannel = redis_lock::detail::NodeChannel;
   static constexpr std::size_t last = 2;
+  /// What the last node gets for one lease: a release, SET, the scripting check, GET and PTTL.
+  static constexpr std::size_t commands_per_lease = 5;
 
-  [[nodiscard]] redis_lock::detail::NodeSet& nodes() const { return *nodes_; }
+  [[nodiscard]] redis_lock::detail::QuorumKeeper& keeper() const { return nodes_->keeper(); }
+
   /// Returns a lock that the other two nodes have granted. Its SET on the last node was abandoned,
   /// so the release of that SET and a new SET are due.
   [[nodiscard]] LeasePtr make_held_lease(const std::string& name) const {
@@ -31,7 +30,7 @@ class RejoiningNode : public ::testing::Test {
         redis_lock::detail::Keys{"lock:" + name, "signal"});
     lease->signal_expire = "1000";
     auto& quorum = lease->quorum;
-    const auto start = Clock::now() - 2s;
+    const auto start = redis_lock::detail::Clock::now() - 1s;
     quorum.start_acquisition(ids_, start);
     for (std::size_t i = 0; i <= last; ++i) {
       const auto vote = quorum.take_request(i, start);
@@ -41,30 +40,16 @@ class RejoiningNode : public ::testing::Test {
     quorum.advance(start);
     return lease;
   }
-  /// Returns a connected channel to the last node, whose requests time out after a minute.
-  [[nodiscard]] NodeChannel open_channel() const {
-    NodeChannel channel{*nodes().all_nodes()[last], last, 1min, [] {}};
-    EXPECT_TRUE(eventually([&] {
-      channel.receive();
-      return channel.connect(Clock::now()) == NodeChannel::Reachability::open;
-    }));
-    return channel;
-  }
-  /// Sends one release for each of `count` locks, and waits until the replies of those that the
-  /// node answers are in the socket, unread. The node answers the first `answered`.
-  void send_releases(NodeChannel& channel, std::size_t count, std::size_t answered) {
-    replies_left_ = answered;
-    for (std::size_t i = 0; i < count; ++i)
-      channel.queue_next_request(make_held_lease("name"), Clock::now());
-    (void)channel.send();
-    std::string arrived(answered * reply_.size(), '\0');
-    ASSERT_TRUE(eventually([&] {
-      return system::recv(channel.polled()->fd, arrived.data(), arrived.size(),
-                          MSG_PEEK | system::no_wait) == static_cast<int>(arrived.size());
-    }));
+  /// Hands a new lease to the keeper, and returns the lease once the node has its commands.
+  LeasePtr begin_rejoin(const std::string& name) {
+    const auto expected = requested_keys.size() + commands_per_lease;
+    auto lease = make_held_lease(name);
+    keeper().set_key_on_missing_nodes(lease);
+    EXPECT_TRUE(eventually([&] { return requested_keys.size() == expected; }));
+    return lease;
   }
 
-  SyncLog<std::string> requested_keys;  // the lock's key of each command, in the order of arrival
+  SyncLog<std::string> requested_keys;  // the lock's key in each command, in the order of arrival
 
  private:
   [[nodiscard]] static std::shared_ptr<redis_lock::detail::ClientState> client_of(
@@ -72,47 +57,34 @@ class RejoiningNode : public ::testing::Test {
     return std::make_shared<redis_lock::detail::ClientState>(
         redis_lock::Endpoint::parse(server.uri("connect_timeout=60s&command_timeout=60s")));
   }
-  [[nodiscard]] std::string reply_to(const Command& command) {
-    if (command.front() == "PING") return "+PONG\r\n";
+
+  const redis_lock::detail::IdSource ids_;
+  const FakeServer last_node_{FakeServer::each_command([this](const Command& command) {
     for (const auto& argument : command) {
       if (argument.starts_with("lock:")) requested_keys.add(argument);
     }
-    if (replies_left_ == 0) return {};
-    --replies_left_;
-    return reply_;
-  }
-
-  /// A reply that fills a tenth of one read.
-  const std::string reply_ = "-ERR " + std::string(400, 'x') + "\r\n";
-  const redis_lock::detail::IdSource ids_;
-  std::atomic<std::size_t> replies_left_{0};
-  const FakeServer server_{
-      FakeServer::each_command([this](const Command& command) { return reply_to(command); })};
+    return std::string{command.front() == "PING" ? "+PONG\r\n" : ""};
+  })};
   const FakeServer other_nodes_{FakeServer::silence()};
   const std::shared_ptr<redis_lock::detail::NodeSet> nodes_ = redis_lock::detail::NodeSet::of(
-      {client_of(other_nodes_), client_of(other_nodes_), client_of(server_)});
+      {client_of(other_nodes_), client_of(other_nodes_), client_of(last_node_)});
 };
 
-/// The keeper visits all its leases after each receive().
-TEST_F(RejoiningNode, HasAllItsRepliesReadInOneStep) {
-  auto channel = open_channel();
-  send_releases(channel, 50, 50);
-  channel.receive();
-  EXPECT_TRUE(channel.is_idle());
+TEST_F(RejoiningNode, CostsTheKeeperNoVisitOfALeaseThatOnlyAwaitsItsReply) {
+  const auto lease = begin_rejoin("a");
+  EXPECT_TRUE(eventually([&] { return lease.use_count() == 2; }))
+      << "only this test and the pending SET refer to the lease";
 }
 
-/// A separate pass for the releases would put both of them before the SETs.
-TEST_F(RejoiningNode, CostsTheKeeperOneVisitOfEachLease) {
+/// A separate pass for the releases would send both of them before the SETs.
+TEST_F(RejoiningNode, CostsTheKeeperOneVisitOfEachOtherLease) {
   struct : redis_lock::detail::Loop::Job {
     void advance() noexcept override {}
   } renewal;
-  // The unanswered SET of this lock makes the keeper keep its connection.
-  nodes().keeper().set_key_on_missing_nodes(make_held_lease("first"));
-  constexpr std::size_t commands_per_lock = 5;  // the release, SET, the scripting check, GET, PTTL
-  ASSERT_TRUE(eventually([&] { return requested_keys.size() == commands_per_lock; }));
-  nodes().keeper().start_renewal({make_held_lease("a"), make_held_lease("b")}, renewal);
-  nodes().keeper().unregister_renewal_job(renewal);
-  ASSERT_TRUE(eventually([&] { return requested_keys.size() == 3 * commands_per_lock; }));
+  begin_rejoin("first");  // its pending SET makes the keeper keep the connection
+  keeper().start_renewal({make_held_lease("a"), make_held_lease("b")}, renewal);
+  keeper().unregister_renewal_job(renewal);
+  ASSERT_TRUE(eventually([&] { return requested_keys.size() == 3 * commands_per_lease; }));
   auto visited = requested_keys.values();
   visited.erase(std::unique(visited.begin(), visited.end()), visited.end());
   EXPECT_THAT(visited, ::testing::UnorderedElementsAre("lock:first", "lock:a", "lock:b"));
