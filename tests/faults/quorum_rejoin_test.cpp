@@ -1,7 +1,9 @@
 // The keeper's work for a node that lacks the keys of held QuorumLocks, as after its restart.
 
 #include <algorithm>
+#include <atomic>
 #include <memory>
+#include <optional>
 #include <string>
 
 #include <redis_lock/detail/client/client_state.hpp>
@@ -50,6 +52,8 @@ class RejoiningNode : public ::testing::Test {
   }
 
   SyncLog<std::string> requested_keys;  // the lock's key in each command, in the order of arrival
+  std::atomic<std::size_t> set_count{0};
+  std::atomic<bool> disconnects{false};  // whether the next command ends its connection
 
  private:
   [[nodiscard]] static std::shared_ptr<redis_lock::detail::ClientState> client_of(
@@ -60,10 +64,12 @@ class RejoiningNode : public ::testing::Test {
 
   const redis_lock::detail::IdSource ids_;
   const FakeServer last_node_{FakeServer::each_command([this](const Command& command) {
+    if (disconnects.exchange(false)) return std::optional<std::string>{};
+    if (command.front() == "SET") ++set_count;
     for (const auto& argument : command) {
       if (argument.starts_with("lock:")) requested_keys.add(argument);
     }
-    return std::string{command.front() == "PING" ? "+PONG\r\n" : ""};
+    return std::optional<std::string>{command.front() == "PING" ? "+PONG\r\n" : ""};
   })};
   const FakeServer other_nodes_{FakeServer::silence()};
   const std::shared_ptr<redis_lock::detail::NodeSet> nodes_ = redis_lock::detail::NodeSet::of(
@@ -74,6 +80,14 @@ TEST_F(RejoiningNode, CostsTheKeeperNoVisitOfALeaseThatOnlyAwaitsItsReply) {
   const auto lease = begin_rejoin("a");
   EXPECT_TRUE(eventually([&] { return lease.use_count() == 2; }))
       << "only this test and the pending SET refer to the lease";
+}
+
+TEST_F(RejoiningNode, ThatDisconnectsGetsEachPendingSetAgain) {
+  begin_rejoin("a");
+  begin_rejoin("b");
+  disconnects = true;
+  keeper().set_key_on_missing_nodes(make_held_lease("c"));
+  EXPECT_TRUE(eventually([&] { return set_count == 2 + 3; })) << set_count;
 }
 
 /// A separate pass for the releases would send both of them before the SETs.

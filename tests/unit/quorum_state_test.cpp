@@ -599,6 +599,20 @@ TEST_F(TryAfterOwnRelease, GivesUpIfItGetsOnlyThatNode) {
   EXPECT_EQ(once.take_request(0, now).kind, Kind::release);
 }
 
+TEST_F(TryAfterOwnRelease, AwaitsThatNodeIfItDecidesTheVote) {
+  once.on_reply(1, votes[1], grant, start);
+  once.on_reply(2, votes[2], refusal, start);
+  once.advance(start);
+  ASSERT_EQ(once.phase(), QuorumState::Phase::acquiring) << "the retry is planned";
+  const auto now = once.next_request_at(0);
+  const auto retry = once.take_request(0, now);
+  once.advance(now);
+  ASSERT_EQ(once.phase(), QuorumState::Phase::acquiring) << "the retry is under way";
+  once.on_reply(0, retry, grant, now);
+  once.advance(now);
+  EXPECT_EQ(once.phase(), QuorumState::Phase::held);
+}
+
 TEST_F(TryAfterOwnRelease, DoesNotTakeThatNodeForAMajority) {
   once.set_reachability(0, QuorumState::Reachability::slow, {});
   for (std::size_t i = 1; i < 3; ++i) once.on_failure(i, votes[i], /*is_refusal=*/true, start);
