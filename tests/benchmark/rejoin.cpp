@@ -3,6 +3,7 @@
 
 #include <ctime>
 #include <deque>
+#include <iostream>
 
 #include <redis_lock/quorum.hpp>
 
@@ -39,11 +40,14 @@ double rejoin_cpu_ms(int count) {
 
 }  // namespace
 
-int main() {
+int main() try {
   for (int i = 0; i < repetitions(3); ++i) {
     const auto few = rejoin_cpu_ms(1000);
     const auto many = rejoin_cpu_ms(10'000);
     report("rejoin_cpu_ms", "1,000 locks", few);
     report("rejoin_cpu_growth", "10,000 over 1,000", many / few);
   }
+} catch (const std::exception& error) {
+  std::cerr << error.what() << '\n';
+  return 1;
 }
