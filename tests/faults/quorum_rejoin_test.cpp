@@ -54,6 +54,7 @@ class RejoiningNode : public ::testing::Test {
   SyncLog<std::string> requested_keys;  // the lock's key in each command, in the order of arrival
   std::atomic<std::size_t> set_count{0};
   std::atomic<bool> disconnects{false};  // whether the next command ends its connection
+  std::atomic<bool> refuses{false};      // whether commands get an error instead of no reply
 
  private:
   [[nodiscard]] static std::shared_ptr<redis_lock::detail::ClientState> client_of(
@@ -69,7 +70,8 @@ class RejoiningNode : public ::testing::Test {
     for (const auto& argument : command) {
       if (argument.starts_with("lock:")) requested_keys.add(argument);
     }
-    return std::optional<std::string>{command.front() == "PING" ? "+PONG\r\n" : ""};
+    if (command.front() == "PING") return std::optional<std::string>{"+PONG\r\n"};
+    return std::optional<std::string>{refuses ? "-LOADING\r\n" : ""};
   })};
   const FakeServer other_nodes_{FakeServer::silence()};
   const std::shared_ptr<redis_lock::detail::NodeSet> nodes_ = redis_lock::detail::NodeSet::of(
@@ -80,6 +82,12 @@ TEST_F(RejoiningNode, CostsTheKeeperNoVisitOfALeaseThatOnlyAwaitsItsReply) {
   const auto lease = begin_rejoin("a");
   EXPECT_TRUE(eventually([&] { return lease.use_count() == 2; }))
       << "only this test and the pending SET refer to the lease";
+}
+
+TEST_F(RejoiningNode, ThatRefusesGetsTheSetAgain) {
+  refuses = true;
+  keeper().set_key_on_missing_nodes(make_held_lease("a"));
+  EXPECT_TRUE(eventually([&] { return set_count >= 2; }));
 }
 
 TEST_F(RejoiningNode, ThatDisconnectsGetsEachPendingSetAgain) {
