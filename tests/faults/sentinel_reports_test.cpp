@@ -33,11 +33,15 @@ class SentinelReports : public ::testing::Test {
     });
   }
 
-  /// Makes a sentinel monitor `master`.
+  /// Makes a sentinel monitor `master`. Both commands go out in one write. Otherwise a Client's
+  /// query could run between them and fail, which can cost that sentinel its vote until the Client
+  /// next looks up the master.
   void repoint(Index sentinel, const Member& master) {
-    auto& redis = sentinels.at(sentinel).redis();
-    redis.command("SENTINEL", "REMOVE", sentinel_master_name);
-    redis.command("SENTINEL", "MONITOR", sentinel_master_name, master.host(), master.port(), 2);
+    const auto context = connect_hiredis(sentinels.at(sentinel).endpoint());
+    redisAppendCommand(context.get(), "SENTINEL REMOVE %s", sentinel_master_name);
+    freeReplyObject(redisCommand(context.get(), "SENTINEL MONITOR %s %s %d 2", sentinel_master_name,
+                                 master.host().c_str(), master.port()));
+    ASSERT_EQ(sentinels.at(sentinel).named_master(), master.address());
   }
 
   Member first{""}, second{""};
