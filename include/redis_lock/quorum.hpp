@@ -48,7 +48,8 @@ namespace redis_lock {
 /// that has recovered but not replied yet.
 ///
 /// **Timeouts.** A node whose reply is needed gets expire/10 or 20 ms, whichever is more, but no
-/// longer than the smallest of all connect_timeout and command_timeout. A distant node gets four
+/// longer than the smallest of all connect_timeout and command_timeout. For renewals, extend() and
+/// keys that are set late, the node gets that smallest timeout in full. A distant node gets four
 /// times as long as its latest replies took. Opening a new connection has a separate timeout.
 ///
 /// **Loss.** A lock can be lost while it is held: its lease expires, or a majority of the nodes no
