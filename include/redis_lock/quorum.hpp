@@ -48,9 +48,10 @@ namespace redis_lock {
 /// that has recovered but not replied yet.
 ///
 /// **Timeouts.** A node whose reply is needed gets expire/10 or 20 ms, whichever is more, but no
-/// longer than the smallest of all connect_timeout and command_timeout. For renewals, extend() and
-/// keys that are set late, the node gets that smallest timeout in full. A distant node gets four
-/// times as long as its latest replies took. Opening a new connection has a separate timeout.
+/// longer than the smallest of all connect_timeout and command_timeout. It gets that smallest
+/// timeout in full for renewals, extend(), releases in the background, and setting a held lock's
+/// key on a node that lacks it. A distant node gets four times as long as its latest replies took.
+/// Opening a new connection has a separate timeout.
 ///
 /// **Loss.** A lock can be lost while it is held: its lease expires, or a majority of the nodes no
 /// longer has its key. A key that was set late needs a few more round trips to count, so until then
