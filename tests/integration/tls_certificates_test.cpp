@@ -47,10 +47,11 @@ TEST_F(TlsServer, IsCheckedAgainstSystemAuthoritiesByDefault) {
 std::unique_ptr<Authority> intermediate_of(const Authority& root, const std::string& name,
                                            int days = 1) {
   auto made = std::make_unique<Authority>(name);
-  const auto command = "cd " + made->folder() +
-                       " && mv ca.crt own.crt && openssl x509 -in own.crt" + " -clrext -CA " +
-                       root.ca_file() + " -CAkey " + root.folder() + "/ca.key" +
-                       " -extfile extensions -out ca.crt 2>log -days " + std::to_string(days);
+  const auto command =
+      "cd " + made->folder() +
+      " && mv ca.crt own.crt && openssl x509 -in own.crt -clrext -CAcreateserial -CA " +
+      root.ca_file() + " -CAkey " + root.folder() + "/ca.key" +
+      " -extfile extensions -out ca.crt 2>log -days " + std::to_string(days);
   std::ofstream{made->folder() + "/extensions"} << "basicConstraints=critical,CA:TRUE\n";
   EXPECT_EQ(std::system(command.c_str()), 0);
   return made;
@@ -109,7 +110,8 @@ TEST_F(TlsServer, OfAnotherNameIsRefusedUnlessItIsAskedFor) {
   auto asked = endpoint_of(other);
   EXPECT_THAT(refusal(asked), HasSubstr("IP address mismatch"));
   asked.host = "localhost";
-  EXPECT_THAT(refusal(asked), AllOf(HasSubstr("localhost"), HasSubstr("hostname mismatch")));
+  EXPECT_THAT(refusal(asked),
+              AllOf(HasSubstr("localhost"), ::testing::ContainsRegex("[Hh]ostname mismatch")));
   for (const auto* good :
        {"redis.example", "REDIS.example", "redis.example.", "a.wild.example", "127.0.0.2"}) {
     asked.tls->server_name = good;

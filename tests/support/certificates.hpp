@@ -2,6 +2,7 @@
 
 #include <chrono>
 #include <cstdlib>
+#include <fstream>
 #include <stdexcept>
 #include <string>
 #include <vector>
@@ -34,7 +35,11 @@ struct ServerTls {
 class Authority {
  public:
   explicit Authority(const std::string& name) {
-    run("req -x509 -out ca.crt -keyout ca.key " + with_new_key(name));
+    // The host's configuration may be empty, or add other extensions. OpenSSL 1.1.1 needs one with
+    // a distinguished_name.
+    std::ofstream{folder() + "/configuration"} << "[req]\ndistinguished_name=name\n[name]\n";
+    run("req -x509 -out ca.crt -keyout ca.key -addext basicConstraints=critical,CA:TRUE " +
+        with_new_key(name));
   }
 
   [[nodiscard]] std::string ca_file() const { return folder() + "/ca.crt"; }
@@ -45,10 +50,10 @@ class Authority {
   [[nodiscard]] Certificate issue(const std::string& names,
                                   std::chrono::hours validity = std::chrono::hours{1}) {
     const auto file = std::to_string(++issued_);
-    run("req -out request -keyout " + file + ".key " + with_new_key("certificate " + file) +
-        " -addext 'subjectAltName=" + names + '\'');
-    run("x509 -req -in request -copy_extensions copy -CA ca.crt -CAkey ca.key -out " + file +
-        ".crt -days " + (validity.count() < 0 ? "0" : "1"));
+    std::ofstream{folder() + "/names"} << "subjectAltName=" << names << '\n';
+    run("req -out request -keyout " + file + ".key " + with_new_key("certificate " + file));
+    run("x509 -req -in request -extfile names -CA ca.crt -CAkey ca.key -CAcreateserial -out " +
+        file + ".crt -days " + (validity.count() < 0 ? "0" : "1"));
     return {folder() + '/' + file + ".crt", folder() + '/' + file + ".key"};
   }
 
@@ -64,7 +69,8 @@ class Authority {
 
  private:
   [[nodiscard]] static std::string with_new_key(const std::string& subject) {
-    return "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj '/CN=" + subject + '\'';
+    return "-config configuration -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj '/CN=" +
+           subject + '\'';
   }
   void run(const std::string& command) const {
     if (std::system(("cd " + folder() + " && openssl " + command + " 2>log").c_str()) != 0)
