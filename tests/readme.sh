@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Pastes the README's commands and its program on a bare Debian 12, as a new user does, and prints how long each takes:
-#   tests/readme.sh            all but tests/run.sh
-#   tests/readme.sh --tests    with tests/run.sh, which takes several minutes more
-#   tests/readme.sh --tls      only the commands at the top of docs/tls.md, which otherwise come first
+# Pastes the README's commands and its program on a bare Debian, as a new user does, and prints how long each takes:
+#   tests/readme.sh [release]            all but tests/run.sh
+#   tests/readme.sh --tests [release]    with tests/run.sh, which takes several minutes more
+#   tests/readme.sh --tls [release]      only the commands at the top of docs/tls.md, which otherwise come first
+# The release is a code name, such as trixie (Debian 13). The default is bookworm (Debian 12).
 # Then it installs the command as docs/install.md says. Finally it replaces all that by the packages of
 # cmake/packaging/README.md, and runs the program and the command again.
 # As root. It tests what is committed. The system is made by debootstrap from the mirror that this machine's apt uses.
@@ -24,7 +25,17 @@ if [[ ${1-} != --unshared ]]; then
   wait $!
   exit
 fi
-option=${2-}
+option='' release=bookworm
+for argument in "${@:2}"; do
+  case $argument in
+    --tests | --tls) option=$argument ;;
+    [a-z]*) release=$argument ;;
+    *)
+      echo "$argument is neither --tests, --tls, nor the code name of a Debian release, such as trixie" >&2
+      exit 64
+      ;;
+  esac
+done
 mount -t tmpfs -o mode=755 readme "$systems"
 ip link set lo up
 online=(nsenter --net=/proc/self/fd/9)
@@ -97,8 +108,8 @@ print_times() {
   printf '%s\n' "${times[@]}" | awk '{ sum += $1; seconds = $1; $1 = ""; printf "%7.1f %7.1f %s\n", seconds, sum, $0 }'
 }
 
-heading "A bare Debian 12"
-folder=build make_system bookworm "$systems/bare" "${online[@]}"  # apt uses this machine's network, so no service may start
+heading "A bare Debian $release"
+folder=build make_system "$release" "$systems/bare" "${online[@]}"  # apt uses this machine's network, so no service may start
 
 times=()
 start_afresh
