@@ -168,7 +168,6 @@ class Steps(unittest.TestCase):
         self.expect_failure(server, "the AOF is incomplete")
         server.send("CONFIG", "SET", "appendonly", "no")  # ends the process that rewrites
 
-    @unittest.skipUnless(hasattr(resource, "prlimit"), "needs Linux")
     def test_rewrite_fails_until_the_disk_has_room(self) -> None:
         server = self.master("logfile /dev/null")
         pid, limits = server.process.pid, resource.getrlimit(resource.RLIMIT_FSIZE)
