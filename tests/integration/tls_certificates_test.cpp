@@ -134,21 +134,19 @@ TEST_F(TlsServer, OfAnotherNameIsRefusedWithTheNameToAskFor) {
   EXPECT_THAT(refusal(asked), AllOf(HasSubstr("set server_name"), Not(HasSubstr("lists"))));
 }
 
-TEST_F(TlsServer, OfAnotherNameInAClusterOrWithSentinelIsAskedToAnnounceItsName) {
+TEST_F(TlsServer, OfAnotherNameInAClusterOrWithSentinelIsRefusedWithTheSectionToRead) {
   const auto named = showing(authority.issue("DNS:redis.example"));
   const auto single = endpoint_of(named);
   auto cluster = single, watched = single;
   cluster.cluster = {{single.host, single.port}};
   watched.sentinel = redis_lock::Sentinel{cluster.cluster, "master"};
-  const auto as_for_one = AllOf(HasSubstr("set server_name"), HasSubstr("\"redis.example\"; "));
-  EXPECT_THAT(refusal(cluster),
-              AllOf(as_for_one, HasSubstr("cluster-announce-hostname"),
-                    HasSubstr("cluster-preferred-endpoint-type hostname)"),
-                    HasSubstr("leave server_name out"), Not(HasSubstr("replica-announce-ip"))));
-  EXPECT_THAT(refusal(watched),
-              AllOf(as_for_one, HasSubstr("replica-announce-ip"), HasSubstr("announce-hostnames"),
-                    HasSubstr("leave server_name out"), Not(HasSubstr("cluster-announce"))));
-  EXPECT_THAT(refusal(single), Not(HasSubstr("announce")));
+  for (const auto& several : {cluster, watched}) {
+    EXPECT_THAT(
+        refusal(several),
+        AllOf(HasSubstr("set server_name"), HasSubstr("\"redis.example\"; "),
+              HasSubstr("\"Sentinel and clusters\" in docs/tls.md)"), Not(HasSubstr("announce"))));
+  }
+  EXPECT_THAT(refusal(single), Not(HasSubstr("tls.md")));
 }
 
 TEST_F(TlsServer, ThatHasSpokenTlsIsNotSuspectedOfAnotherProtocol) {

@@ -59,16 +59,10 @@ namespace redis_lock::detail {
 
 /// Returns the end of the advice on a wrong name, which is empty for a single server. With a
 /// cluster or Sentinel, the server_name that suits one certificate can fail at the next server.
+/// The advice names no server settings, because in the wrong order they harm servers in use.
 [[nodiscard]] inline const char* advice_on_several_servers(const Endpoint& endpoint) {
-  if (endpoint.sentinel) {
-    return "; but if the servers and sentinels share no name, leave server_name out, write host "
-           "names in the URI and in sentinel monitor, give each server replica-announce-ip <its "
-           "name>, and turn on resolve-hostnames and announce-hostnames in each sentinel";
-  }
-  if (endpoint.cluster.empty()) return "";
-  return "; but if the nodes share no name, leave server_name out, write host names in the URI, "
-         "and give each node cluster-announce-hostname <its name> and "
-         "cluster-preferred-endpoint-type hostname";
+  if (!endpoint.sentinel && endpoint.cluster.empty()) return "";
+  return "; but if the certificates share no name, see \"Sentinel and clusters\" in docs/tls.md";
 }
 
 /// Returns advice on the reason for which OpenSSL has refused the server's certificate.
