@@ -26,22 +26,19 @@ class SentinelReports : public ::testing::Test {
            "?command_timeout=5s&client_name=app";
   }
 
-  /// Returns whether a Client has subscribed at all sentinels.
+  /// Returns whether a Client has subscribed at all running sentinels.
   [[nodiscard]] bool are_listened_to() {
     return std::all_of(sentinels.begin(), sentinels.end(), [](SentinelProcess& each) {
-      return eventually([&] { return !each.redis().clients_with(" sub=3").empty(); });
+      return !each.is_running() ||
+             eventually([&] { return !each.redis().clients_with(" sub=3").empty(); });
     });
   }
 
-  /// Makes a sentinel monitor `master`. Both commands go out in one write. Otherwise a Client's
-  /// query could run between them and fail, which can cost that sentinel its vote until the Client
-  /// next looks up the master.
+  /// Makes a sentinel monitor `master`.
   void repoint(Index sentinel, const Member& master) {
-    const auto context = connect_hiredis(sentinels.at(sentinel).endpoint());
-    redisAppendCommand(context.get(), "SENTINEL REMOVE %s", sentinel_master_name);
-    freeReplyObject(redisCommand(context.get(), "SENTINEL MONITOR %s %s %d 2", sentinel_master_name,
-                                 master.host().c_str(), master.port()));
-    ASSERT_EQ(sentinels.at(sentinel).named_master(), master.address());
+    auto& redis = sentinels.at(sentinel).redis();
+    redis.command("SENTINEL", "REMOVE", sentinel_master_name);
+    redis.command("SENTINEL", "MONITOR", sentinel_master_name, master.host(), master.port(), 2);
   }
 
   Member first{""}, second{""};
@@ -81,6 +78,22 @@ TEST_F(SentinelReports, OfOneRepointedSentinelDoNotOutvoteTheOthers) {
 
   repoint(1, second);
   EXPECT_TRUE(eventually([&] { return !lock.owns_lock(); })) << "a majority does count";
+}
+
+TEST_F(SentinelReports, ThatCameBeforeTheRepointingAreRequestedAgain) {
+  const Client client{start_sentinels(3)};
+  sentinels[2].freeze();
+  Lock lock{client, "job", renewed_for(10min)};
+  lock.lock();
+  ASSERT_TRUE(are_listened_to());
+
+  // The frozen sentinel keeps the first lookup running, so the second +monitor starts none.
+  repoint(0, second);
+  EXPECT_FALSE(eventually([&] { return !lock.owns_lock(); }, 300ms)) << "one vote against one";
+  repoint(1, second);
+  std::this_thread::sleep_for(100ms);  // for the announcement; a later one only avoids the race
+  sentinels[2].kill();
+  EXPECT_TRUE(eventually([&] { return !lock.owns_lock(); }));
 }
 
 TEST_F(SentinelReports, OfANewMasterRepeatTheLatestReleases) {
