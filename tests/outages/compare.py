@@ -78,9 +78,9 @@ CASES = [
 ]
 
 
-def read_table(page: Path) -> list[list[str]]:
-    """Returns the cells of each row of the section's first table."""
-    section = page.read_text(encoding="utf-8").split("## When Redis is unreachable\n")[1]
+def read_table(page: Path, heading: str) -> list[list[str]]:
+    """Returns the cells of each row of the first table after `heading`."""
+    section = page.read_text(encoding="utf-8").split(heading + "\n")[1]
     table = next(block for block in section.split("\n\n") if block.startswith("|"))
     return [[cell.strip() for cell in row.split("|")[1:-1]] for row in table.splitlines()[2:]]
 
@@ -100,17 +100,21 @@ def check_defaults(rows: list[list[str]]) -> list[str]:
     return complaints
 
 
+def output_of(command: list[str]) -> list[str]:
+    """Runs a program that starts servers, and returns the lines that it prints."""
+    with tempfile.TemporaryDirectory() as folder:  # for the files that the servers leave behind
+        return subprocess.check_output(command, env={**os.environ, "TMPDIR": folder}, text=True,
+                                       timeout=180).splitlines()
+
+
 def measure(program: str, case: Case, outage: str) -> dict[str, tuple[float, str]]:
     """Returns the seconds and the ending of each call."""
     settings = {"retry_for": case.retry_for, "command_timeout": case.timeout}
     parameters = "&".join(f"{name}={round(seconds * 1000)}ms"
                           for name, seconds in settings.items() if seconds is not None)
     times = [str(round(seconds * 1000)) for seconds in (case.lease, case.limit)]
-    with tempfile.TemporaryDirectory() as folder:  # for the files that the servers leave behind
-        output = subprocess.check_output([program, case.servers, outage, parameters, *times],
-                                         env={**os.environ, "TMPDIR": folder}, text=True,
-                                         timeout=180)
-    lines = (line.split(" ", 2) for line in output.splitlines())
+    output = output_of([program, case.servers, outage, parameters, *times])
+    lines = (line.split(" ", 2) for line in output)
     return {call: (float(seconds), ending) for call, seconds, ending in lines}
 
 
@@ -136,7 +140,7 @@ def check_case(rows: list[list[str]], program: str, case: Case, outage: str) -> 
 
 
 def main(page: str, program: str) -> int:
-    rows = read_table(Path(page))
+    rows = read_table(Path(page), "## When Redis is unreachable")
     complaints = check_defaults(rows)
     if [row[0] for row in rows] != list(CALLS):
         sys.exit("The rows of the table are not those of CALLS.")

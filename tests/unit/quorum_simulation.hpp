@@ -616,7 +616,8 @@ class QuorumSimulation : public Simulation {
       }
     }
     const auto due = send_due_requests(p, process.leases);
-    if (!leases.majority_result() && leases.majority_needs_failed_nodes() &&
+    // This extend() has a retry_for of 0, so its time for retries has always elapsed.
+    if (!leases.majority_result() && leases.majority_needs_failed_nodes(/*is_out_of_time=*/true) &&
         std::exchange(process.extends, false))
       leases.abandon_extension();
     return std::min({due, leases.rule().held_until(), process.renewed_at + lease_ / 3});
@@ -641,9 +642,10 @@ class QuorumSimulation : public Simulation {
     auto& process = processes_[p];
     const auto due = send_due_requests(p, process.released);
     const auto& released = *process.released;
+    const auto deadline = process.released_at + lease_;
     const auto until = released.majority_result() ? released.release_awaits_first_node_until()
-                       : released.majority_needs_failed_nodes() ? process.released_at + lease_
-                                                                : never;
+                       : released.majority_needs_failed_nodes(now_ >= deadline) ? deadline
+                                                                                : never;
     if (now_ < until) return std::min(due, until);
     end_release(p);
     return never;

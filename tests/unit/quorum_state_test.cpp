@@ -255,6 +255,26 @@ TEST_F(QuorumStates, AskANodeAgainThatHasRefusedAnEarlierOperation) {
   }
 }
 
+TEST_F(QuorumStates, CountAReconnectingNodeAsFailedOnlyForTheCallThatIsOutOfTime) {
+  using Reachability = QuorumState::Reachability;
+  const auto now = start + 100ms;
+  const auto fail_and_reconnect = [&] {
+    leases.set_reachability(0, Reachability::down, {});
+    leases.set_reachability(0, Reachability::slow, {});
+    EXPECT_FALSE(leases.majority_needs_failed_nodes()) << "a renewal awaits the attempt";
+    EXPECT_TRUE(leases.majority_needs_failed_nodes(/*is_out_of_time=*/true));
+  };
+  leases.start_extension(3s, now);
+  fail_and_reconnect();
+  leases.set_reachability(0, Reachability::open, {});
+  EXPECT_FALSE(leases.majority_needs_failed_nodes(true)) << "the node has recovered";
+  for (const bool releases : {false, true}) {
+    fail_and_reconnect();
+    releases ? leases.start_release(now) : leases.start_extension(3s, now);
+    EXPECT_FALSE(leases.majority_needs_failed_nodes(true)) << "each call awaits one attempt";
+  }
+}
+
 TEST_F(QuorumStates, StayExtendedIfANodeRefusesAFurtherRequest) {
   leases.start_extension(3s, start + 100ms);
   answer(1, leases.take_request(1, start + 100ms), grant, start + 101ms);
@@ -618,6 +638,36 @@ TEST_F(TryAfterOwnRelease, DoesNotTakeThatNodeForAMajority) {
   for (std::size_t i = 1; i < 3; ++i) once.on_failure(i, votes[i], /*is_refusal=*/true, start);
   once.advance(start);
   EXPECT_EQ(once.phase(), QuorumState::Phase::no_majority);
+}
+
+/// Returns for how many milliseconds a single try repeats its SETs, if its own previous release
+/// never arrives. Stops counting after 10 s.
+auto retry_time_without_own_release(std::chrono::milliseconds lease) {
+  const IdSource ids;
+  const Time start{1s};
+  const auto previous_id = ids.next();
+  QuorumState once{3, lease};
+  once.waiter().set_deadline(start, start);
+  once.start_acquisition(ids, start, previous_id);
+  auto now = start;
+  while (once.phase() == QuorumState::Phase::acquiring && now < start + 10s) {
+    now = std::max(now, once.next_request_at());
+    for (std::size_t i = 0; i < 3; ++i) {
+      const auto vote = once.take_request(i, now);
+      once.on_reply(i, vote, {ScriptResult::other_holder, previous_id, 1h}, now);
+    }
+    once.advance(now);
+  }
+  return (now - start) / 1ms;
+}
+
+TEST(TryBeforeOwnRelease, GivesThatReleaseTimeToConnect) {
+  EXPECT_EQ(retry_time_without_own_release(30s), 315);
+}
+
+TEST(TryBeforeOwnRelease, EndsAlthoughAShortLeaseLimitsTheBackoff) {
+  EXPECT_EQ(retry_time_without_own_release(500ms), 315);
+  EXPECT_EQ(retry_time_without_own_release(300ms), 155);
 }
 
 TEST(QuorumStatesWhileNodesConnect, WaitForANodeThatConnectsRightAfterTheMajority) {
