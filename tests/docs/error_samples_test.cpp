@@ -226,10 +226,16 @@ TEST_F(ErrorSamples, ChangedCluster) {
 }
 
 TEST_F(ErrorSamples, RefusingServer) {
+  const auto expect_no_permission = [&](const std::string& action) {
+    const auto message = locking("redis://weak:pw@" + at);
+    expect_sample(message);
+    // The other words differ between versions of Redis.
+    EXPECT_THAT(message, HasSubstr("permissions to " + action));
+  };
   redis.send({"ACL", "SETUSER", "weak", "reset", "on", ">pw", "~*", "+get"});
-  expect_sample(locking("redis://weak:pw@" + at));
+  expect_no_permission("run");
   redis.send({"ACL", "SETUSER", "weak", "reset", "on", ">pw", "~other:*", "+@all"});
-  expect_sample(locking("redis://weak:pw@" + at));
+  expect_no_permission("access");
   redis.command("CONFIG", "SET", "maxmemory", 1);
   expect_sample(locking(once));
   redis.command("CONFIG", "SET", "maxmemory", 0);
