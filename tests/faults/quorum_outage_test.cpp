@@ -5,6 +5,7 @@
 #include <future>
 #include <string>
 #include <system_error>
+#include <thread>
 #include <vector>
 
 #include "faults.hpp"
@@ -38,6 +39,26 @@ TEST(QuorumOutage, EndsAQueryAlthoughTheNodesFailByTurns) {
   EXPECT_EQ(call.wait_for(patience), std::future_status::ready);
   for (const auto i : {1U, 2U}) nodes.server(i).resume();
   EXPECT_TRUE(call.get()) << "the call reports the outage";
+}
+
+/// The trial is repeated because on a busy machine, a refusal can be slow enough to count.
+TEST(QuorumOutage, OfARestartingNodeDoesNotKeepItFromDecidingAQuery) {
+  QuorumServers nodes{3};
+  Proxies proxies{nodes};
+  for (const auto i : {0U, 2U}) nodes.redis(i).say("SET lock:job somebody");
+  EXPECT_TRUE(eventually([&] {
+    QuorumLock lock{proxies.clients("connect_timeout=10s&command_timeout=10s"), "job"};
+    for (const auto i : {0U, 1U}) proxies.at(i).pause();
+    proxies.at(2).refuse_connections();
+    auto is_locked = in_background([&] { return lock.locked(); });
+    // After a pause, each reply of another node makes the query try node 2 again.
+    std::this_thread::sleep_for(300ms);
+    proxies.at(0).resume();
+    std::this_thread::sleep_for(300ms);
+    proxies.at(2).refuse_connections(false);
+    proxies.at(1).resume();
+    return is_locked.get();
+  }));
 }
 
 /// A held lock with two failing nodes that never pause together between their attempts to connect.
