@@ -80,9 +80,11 @@ TEST_F(TlsServer, IsAcceptedIfOnlyItsIntermediateAuthorityIsTrusted) {
 
 TEST_F(TlsServer, ExpiredForAWhileCostsNoLock) {
   const auto expired = authority.issue("DNS:localhost,IP:127.0.0.1", -1h);
+  const auto valid = authority.issue("DNS:localhost,IP:127.0.0.1");
   const auto show_to_new_connections = [&](const Certificate& certificate) {
-    redis.send({"CONFIG", "SET", "tls-cert-file", certificate.cert_file, "tls-key-file",
-                certificate.key_file});
+    // Before Redis 7.0, CONFIG SET takes only one setting, so the key must already match.
+    std::ofstream{own.key_file} << std::ifstream{certificate.key_file}.rdbuf();
+    redis.send({"CONFIG", "SET", "tls-cert-file", certificate.cert_file});
     redis.integer("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
   };
   std::atomic<int> refused{0}, renewed_later{0};
@@ -99,7 +101,7 @@ TEST_F(TlsServer, ExpiredForAWhileCostsNoLock) {
   Lock other{client, "other"};
   auto acquired = in_background([&] { return other.try_lock(); });
   EXPECT_EQ(acquired.wait_for(300ms), std::future_status::timeout);
-  show_to_new_connections(own);
+  show_to_new_connections(valid);
   EXPECT_TRUE(acquired.get());
   EXPECT_TRUE(eventually([&] { return renewed_later > 0; }));
   EXPECT_TRUE(lock.owns_lock());

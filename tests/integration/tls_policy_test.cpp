@@ -4,6 +4,7 @@
 
 #include <array>
 #include <cstdio>
+#include <cstdlib>
 #include <fstream>
 #include <string>
 #include <string_view>
@@ -14,6 +15,7 @@
 #include <redis_lock/detail/pool/handshake.hpp>
 
 #include "over_tls.hpp"
+#include "support/environment.hpp"
 
 /// Imitates OpenSSL 4, which refuses this name without recording an error.
 extern "C" int X509_VERIFY_PARAM_set1_host(X509_VERIFY_PARAM* param, const char* name,
@@ -52,7 +54,12 @@ class TlsPolicy : public OverTls {
         << "openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\n" + policy + '\n';
     auto arguments = shows(own, authority);
     arguments.insert(arguments.end(), options.begin(), options.end());
+    // The real host's configuration may forbid the server's `options`, as that of Debian 11 does.
+    const char* const inherited = std::getenv("OPENSSL_CONF");
+    const std::string previous = inherited ? inherited : "";
+    set_variable("OPENSSL_CONF", "/dev/null");
     const RedisServer other{Transport::tls, arguments};
+    set_variable("OPENSSL_CONF", inherited ? previous.c_str() : nullptr);
     const auto uri = other.uri(parameters.empty() ? "ca_file=" + authority.ca_file() : parameters);
     const auto command = "OPENSSL_CONF=" + configuration + " " REDIS_LOCK_STATIC_CLIENT " '" + uri +
                          "&connect_timeout=10s&command_timeout=10s' </dev/null";
