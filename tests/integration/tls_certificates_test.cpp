@@ -272,8 +272,8 @@ class TlsFiles : public OverTls {
 TEST_F(TlsFiles, ThatAreMissingOrGarbageAreNamed) {
   for (const auto& [bad, reason] :
        {std::pair{missing, "No such file"}, std::pair{garbage, "a file in PEM format"}}) {
-    const auto says = [&bad = bad, &reason = reason](const char* which) {
-      return AllOf(HasSubstr(which), HasSubstr(bad), HasSubstr(reason));
+    const auto says = [&path = bad, &cause = reason](const char* which) {
+      return AllOf(HasSubstr(which), HasSubstr(path), HasSubstr(cause));
     };
     EXPECT_THAT(complaint_about_ca(bad), says("ca_file"));
     EXPECT_THAT(complaint_about(bad, good.key_file), says("cert_file"));
