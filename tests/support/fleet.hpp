@@ -107,6 +107,10 @@ class Member : public FleetServer<RedisServer> {
 
   /// Keeps the master's writes from reaching this replica, until mend_replication().
   void break_replication() {
+    // A master can list a replica as online before that replica has loaded the data. CLIENT KILL
+    // would then find no connection, and replication would start afterwards.
+    if (!eventually([this] { return redis().info_text("master_link_status") == "up"; }))
+      throw std::runtime_error("the replica is not connected");
     redis().say("CONFIG SET masterauth wrong");
     redis().say("CLIENT KILL TYPE master");
     if (!eventually([this] { return redis().info_text("master_link_status") == "down"; }))
