@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the integration, conformance and fault tests against several servers:
+# Runs the integration, conformance, fault and persistence tests against several servers:
 #   tests/matrix.sh                              all of: redis-7.0 slow valkey valkey-9 redis-8
 #   tests/matrix.sh valkey                       these only
 #   tests/matrix.sh --build build/asan valkey    with the tests of another build folder than build/gcc
@@ -86,7 +86,7 @@ run_server() {
   fi
   heading "$server: $version"
   versions+=("$server: $version")
-  REDIS_LOCK_TEST_SERVER=$program ctest --test-dir "$build" -L '^(integration|conformance|faults|fleet_faults)$' \
+  REDIS_LOCK_TEST_SERVER=$program ctest --test-dir "$build" -L '^(integration|conformance|faults|fleet_faults|persistence)$' \
     "${in_parts[@]}" -j "$waiting_jobs" --output-on-failure --no-tests=error || failed+=("$server")
 }
 

@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Runs the block under "A server with data" in docs/deploying.md on servers that are in use.
+"""Follows the steps under "A server with data" in docs/deploying.md on servers that are in use.
 
 check_persistence.py <deploying.md>
 
-After the block, a restart must lose no key. If a step fails, the block must say so, and must leave
-the server's configuration file unchanged.
+After the steps, the server must start again, and must lose no key. If a step fails, the block must
+say so. The block must never change the server's configuration file.
 """
 import os
+import re
 import resource
 import socket
 import subprocess
@@ -21,9 +22,20 @@ KEYS = 100
 PATIENCE = 60  # seconds; only a failing test waits so long
 
 
-def block(heading: str, language: str) -> str:
+def section(heading: str) -> str:
     page = Path(sys.argv[1]).read_text(encoding="utf-8")
-    return page.split(f"\n### {heading}\n")[1].split(f"```{language}\n")[1].split("```")[0]
+    return page.split(f"\n### {heading}\n")[1].split("\n### ")[0]
+
+
+def block(heading: str, language: str) -> str:
+    return section(heading).split(f"```{language}\n")[1].split("```")[0]
+
+
+def inline_code(before: str) -> str:
+    """Returns the code that follows the words `before` in the steps."""
+    steps = " ".join(section("A server with data").split())
+    (code,) = re.findall(f"{re.escape(before)} `([^`]+)`", steps)
+    return code
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
@@ -35,9 +47,12 @@ def wait_until(condition: Callable[[], bool]) -> None:
 
 
 class Server:
-    """A Redis that has only snapshots, and runs until the end of `test`."""
+    """A Redis that has only snapshots, and runs until the end of `test`.
 
-    def __init__(self, test: unittest.TestCase, *settings: str) -> None:
+    With `as_admin`, commands are sent as a user with all rights, instead of the user `default`.
+    """
+
+    def __init__(self, test: unittest.TestCase, *settings: str, as_admin: bool = False) -> None:
         folder = tempfile.TemporaryDirectory()
         test.addCleanup(folder.cleanup)
         # A bound socket keeps Linux from assigning the port to a parallel test, also during a
@@ -51,12 +66,21 @@ class Server:
         self.file = Path(folder.name) / "redis.conf"
         self.configure("bind 127.0.0.1", f"port {self.port}", "save 3600 1", "loglevel warning",
                        "repl-diskless-sync-delay 0", *settings)
+        if as_admin:
+            self.configure("user admin on >secret ~* +@all")
+            self.cli = ["env", "REDISCLI_AUTH=secret", *self.cli, "--user", "admin"]
         self.test = test
         self.start()
 
     def configure(self, *lines: str) -> None:
         with self.file.open("a", encoding="utf-8") as file:
             print(*lines, sep="\n", file=file)
+
+    def save_default_user(self) -> None:
+        """Replaces the user's line in the file with the one from ACL LIST."""
+        line = re.compile("^user default .*", re.MULTILINE)
+        (current,) = line.findall(self.send("ACL", "LIST"))
+        self.file.write_text(line.sub(current, self.file.read_text()))
 
     def start(self, *arguments: str) -> None:
         """Starts the server with its file, or with `arguments` instead if there are any."""
@@ -78,6 +102,11 @@ class Server:
         return subprocess.run([*self.cli, *command], capture_output=True, text=True,
                               timeout=PATIENCE).stdout.strip()
 
+    def version(self, product: str) -> tuple[int, ...]:
+        """Returns the version of "redis" or "valkey" that INFO reports, or () if there is none."""
+        found = re.search(rf"^{product}_version:(\d+)\.(\d+)", self.send("INFO"), re.MULTILINE)
+        return tuple(map(int, found.groups())) if found else ()
+
     def await_master(self) -> None:
         wait_until(lambda: "connected" in self.send("ROLE").split())
 
@@ -85,17 +114,16 @@ class Server:
         self.send("EVAL", f"for i = 1, {KEYS} do redis.call('SET', 'customer:' .. i, i) end", "0")
         self.send("SET", "lock:import", "holder", "NX", "PX", "3600000")
 
-    def paste(self) -> str:
-        """Returns the block's output and status. The status is missing if the shell has exited."""
-        script = (f'cli() {{ {" ".join(self.cli)} "$@"; }}\n'
-                  f'{block("A server with data", "sh")}echo "status $?"')
+    def paste(self, commands: str) -> str:
+        """Returns the commands' output and status. The status is missing if the shell exits."""
+        script = f'cli() {{ {" ".join(self.cli)} "$@"; }}\n{commands}\necho "status $?"'
         return subprocess.run(["sh", "-c", script], stdout=subprocess.PIPE, text=True,
-                              timeout=PATIENCE).stdout
+                              cwd=self.file.parent, timeout=PATIENCE).stdout
 
 
 class Steps(unittest.TestCase):
-    def master(self, *settings: str) -> Server:
-        server = Server(self, *settings)
+    def master(self, *settings: str, as_admin: bool = False) -> Server:
+        server = Server(self, *settings, as_admin=as_admin)
         server.fill()
         return server
 
@@ -111,14 +139,35 @@ class Steps(unittest.TestCase):
         self.assertEqual(server.send("GET", "lock:import"), "holder")
         self.assertGreater(int(server.send("PTTL", "lock:import")), 0)
 
+    def paste_block(self, server: Server) -> str:
+        before = server.file.read_text()
+        output = server.paste(block("A server with data", "sh"))
+        self.assertEqual(server.file.read_text(), before)
+        return output
+
     def expect_success(self, server: Server) -> None:
-        self.assertEqual(server.paste(), "Done\nstatus 0\n")
-        self.assertIn("appendonly yes", server.file.read_text())
+        self.assertEqual(self.paste_block(server), "Done, but not saved: see step 4\nstatus 0\n")
 
     def expect_failure(self, server: Server, message: str) -> None:
-        before = server.file.read_text()
-        self.assertRegex(server.paste(), f"^FAILED: {message}.*\nstatus 1\n$")
-        self.assertEqual(server.file.read_text(), before)
+        self.assertRegex(self.paste_block(server), f"^FAILED: {message}.*\nstatus 1\n$")
+
+    def expect_refusal(self, server: Server) -> None:
+        """Checks that the block refuses the rights of the user `default`, and changes nothing."""
+        users = server.send("ACL", "LIST")
+        self.expect_failure(server, "the rights")
+        self.assertIn("aof_enabled:0", server.send("INFO", "persistence"))
+        self.assertEqual(server.send("ACL", "LIST"), users)
+
+    def back_up(self, server: Server) -> None:
+        """Follows step 2."""
+        self.assertRegex(server.paste(inline_code("Back up the data with")), "status 0\n$")
+
+    def save_setting(self, *servers: Server) -> None:
+        """Follows step 4."""
+        for server in servers:
+            self.assertIn(inline_code("each still has"), server.send("INFO", "persistence"))
+        for server in servers:
+            server.configure(inline_code("the setting"))
 
     def slow_down_saving(self, server: Server) -> None:
         """Makes a snapshot or a rewrite take half a second, so that the block must wait for it."""
@@ -127,8 +176,10 @@ class Steps(unittest.TestCase):
     def test_restart_keeps_keys_and_lock(self) -> None:
         master, replica = self.master_and_replica()
         for server in replica, master:
+            self.back_up(server)
             self.slow_down_saving(server)
             self.expect_success(server)
+        self.save_setting(replica, master)
         master.crash()
         replica.crash()
         replica.start()
@@ -151,6 +202,7 @@ class Steps(unittest.TestCase):
         self.slow_down_saving(server)
         server.send("BGSAVE")
         self.expect_success(server)
+        self.save_setting(server)
         server.crash()
         server.start()
         self.expect_data(server)
@@ -161,7 +213,8 @@ class Steps(unittest.TestCase):
     def test_password_is_missing(self) -> None:
         server = self.master()
         server.send("CONFIG", "SET", "requirepass", "secret")
-        self.expect_failure(server, "CONFIG SET.*NOAUTH")
+        self.expect_failure(server, "the rights")
+        self.assertIn("NOAUTH", server.paste(inline_code("Nothing has changed. Run")))
 
     def test_info_is_disabled(self) -> None:
         server = self.master('rename-command INFO ""')
@@ -178,6 +231,7 @@ class Steps(unittest.TestCase):
         resource.prlimit(pid, resource.RLIMIT_FSIZE, limits)
         self.slow_down_saving(server)
         self.expect_success(server)
+        self.save_setting(server)
         server.crash()
         server.start()
         self.expect_data(server)
@@ -188,10 +242,50 @@ class Steps(unittest.TestCase):
         arguments = ["--bind", "127.0.0.1", "--port", server.port, "--loglevel", "warning"]
         server.start(*arguments)
         server.fill()
-        self.expect_failure(server, "CONFIG REWRITE")
+        self.expect_success(server)
         server.crash()
         server.start(*arguments, "--appendonly", "yes")
         self.expect_data(server)
+
+    def test_user_comes_from_an_included_file(self) -> None:
+        server = Server(self)
+        server.crash()
+        server.file.with_name("users.conf").write_text("user shop on >secret ~* +@all\n")
+        server.configure("include users.conf")
+        server.start()
+        server.fill()
+        self.expect_success(server)
+        self.save_setting(server)
+        server.stop()
+        server.start()
+        self.expect_data(server)
+        self.assertIn("shop", server.send("ACL", "USERS").split())
+
+    def test_default_user_lacks_rights(self) -> None:
+        sample = Server(self)
+        remedy = inline_code("is `off`, run")
+        restrictions = ["off", "off ~* +@all -incr", "off ~cache:* +@all"]
+        if sample.version("redis") >= (7, 0):  # Valkey reports 7.2 here
+            restrictions.append("off %R~* +@all")
+        if sample.version("valkey") >= (9, 1):
+            restrictions.append("off ~* +@all db=1")
+            remedy += " " + inline_code("on Valkey 9.1 add")
+        for rules in restrictions:
+            with self.subTest(rules):
+                server = self.master(f"user default {rules}", as_admin=True)
+                self.expect_refusal(server)
+                self.assertEqual(server.paste(remedy), "OK\nstatus 0\n")
+                server.save_default_user()
+                self.expect_success(server)
+                self.save_setting(server)
+                server.paste("printf '%s\\n' MULTI 'SET order paid' 'INCR orders' EXEC | cli")
+                server.send("EVAL", "redis.call('SET', 'job', 'done') redis.call('INCR', 'jobs')",
+                            "0")
+                server.stop()
+                server.start()
+                self.assertEqual(server.send("MGET", "order", "orders", "job", "jobs").split(),
+                                 ["paid", "1", "done", "1"])
+                self.assertIn("user default off", server.send("ACL", "LIST"))
 
 
 if __name__ == "__main__":
