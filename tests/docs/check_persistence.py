@@ -161,6 +161,7 @@ class Steps(unittest.TestCase):
     def back_up(self, server: Server) -> None:
         """Follows step 2."""
         self.assertRegex(server.paste(inline_code("Back up the data with")), "status 0\n$")
+        self.assertRegex(server.file.with_name("HOST-PORT.rdb").read_bytes(), b"^(REDIS|VALKEY)")
 
     def save_setting(self, *servers: Server) -> None:
         """Follows step 4."""
@@ -256,17 +257,20 @@ class Steps(unittest.TestCase):
         server.fill()
         self.expect_success(server)
         self.save_setting(server)
-        server.stop()
+        server.crash()
         server.start()
         self.expect_data(server)
         self.assertIn("shop", server.send("ACL", "USERS").split())
 
-    def test_default_user_lacks_rights(self) -> None:
+    def test_default_user_is_on_and_lacks_a_command(self) -> None:
+        self.expect_refusal(self.master("user default on nopass ~* +@all -incr"))
+
+    def test_default_user_is_off_and_lacks_rights(self) -> None:
         sample = Server(self)
         remedy = inline_code("is `off`, run")
         restrictions = ["off", "off ~* +@all -incr", "off ~cache:* +@all"]
         if sample.version("redis") >= (7, 0):  # Valkey reports 7.2 here
-            restrictions.append("off %R~* +@all")
+            restrictions += ["off %R~* +@all", "off (~cache:* +get)"]
         if sample.version("valkey") >= (9, 1):
             restrictions.append("off ~* +@all db=1")
             remedy += " " + inline_code("on Valkey 9.1 add")
@@ -281,7 +285,7 @@ class Steps(unittest.TestCase):
                 server.paste("printf '%s\\n' MULTI 'SET order paid' 'INCR orders' EXEC | cli")
                 server.send("EVAL", "redis.call('SET', 'job', 'done') redis.call('INCR', 'jobs')",
                             "0")
-                server.stop()
+                server.crash()
                 server.start()
                 self.assertEqual(server.send("MGET", "order", "orders", "job", "jobs").split(),
                                  ["paid", "1", "done", "1"])
