@@ -276,7 +276,7 @@ class Steps(unittest.TestCase):
             remedy += " " + inline_code("on Valkey 9.1 add")
         for rules in restrictions:
             with self.subTest(rules):
-                server = self.master(f"user default {rules}", as_admin=True)
+                server = self.master(f"user default {rules}", "appendfsync always", as_admin=True)
                 self.expect_refusal(server)
                 self.assertEqual(server.paste(remedy), "OK\nstatus 0\n")
                 server.save_default_user()
