@@ -238,6 +238,32 @@ TEST_F(OnceCommand, ShowsAndResetsItsMarker) {
   EXPECT_THAT(out(), HasSubstr("a\\x1b[2J\nleft:      no expiry\n"));
 }
 
+TEST_F(OnceCommand, ResetKeepsAMarkerThatIsStoredDuringItsQuestion) {
+  for (const std::string holder : {"another", "somebody"}) {
+    redis.command("SET", marker, "somebody", "PX", 60'000);
+    auto terminal = on_terminal({"reset", "--once", name});
+    ASSERT_TRUE(terminal.shows("which somebody has stored, so that it runs again? [y/N]"));
+    redis.command("SET", marker, holder, "PX", 70'000);
+    terminal.type("y\n");
+    EXPECT_EQ(terminal.exit_code(), 1);
+    EXPECT_TRUE(terminal.shows("the-lock has run again, and has a new marker"));
+    EXPECT_EQ(redis.string("GET", marker), holder);
+  }
+}
+
+TEST_F(OnceCommand, ResetNeedsOnlyTheRightsOfAnOperator) {
+  auto user = words_of(rights::operators + ' ' + rights::once);
+  user.insert(user.begin(), {"ACL", "SETUSER", "operator"});
+  redis.send(user);
+  const auto uri = server.uri_as(std::string{"operator:"} + least_password);
+  for (const auto& period : {Words{}, Words{"--every", "1h"}}) {
+    ASSERT_EQ(status_of(once(period, counting())), 0);
+    EXPECT_EQ(status_of({"reset", "--once", "--yes", name}, uri), 0) << err();
+    EXPECT_EQ(out(), "the-lock may run again\n");
+  }
+  EXPECT_EQ(runs(), 2U);
+}
+
 TEST_F(OnceCommand, IsMentionedIfShowOrResetFindsNothing) {
   const auto uri = server.uri("namespace=prod");
   const auto expect_hint = [&](const Words& words, const std::string& output,

@@ -3,11 +3,14 @@
 #include <chrono>
 #include <optional>
 #include <string>
+#include <string_view>
 
+#include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/lock/lock_state.hpp>
 #include <redis_lock/detail/lock/single_server.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/once.hpp>
 
 namespace redis_lock_command {
@@ -18,7 +21,27 @@ struct Marker {
   std::string holder;
   /// The time until the marker expires. Empty if it never does.
   std::optional<std::chrono::milliseconds> time_left;
+  /// The value of the key, from which `holder` is taken.
+  std::string value;
+  /// When the reply with `time_left` arrived.
+  redis_lock::detail::Time read_at = redis_lock::detail::Time::clock::now();
 };
+
+// Both scripts take the key of a marker, its value, and a time in milliseconds. Their results are
+// those of ScriptResult.
+
+/// Gives the marker that lifetime, if it has that value and no expiry.
+inline constexpr std::string_view add_expiry_script{R"(
+if redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('PTTL', KEYS[1]) == -1 then
+  redis.call('PEXPIRE', KEYS[1], ARGV[2])
+end
+return 0)"};
+/// Deletes the marker, if it has that value and expires within that time.
+inline constexpr std::string_view delete_marker_script{R"(
+local value, left = redis.call('GET', KEYS[1]), redis.call('PTTL', KEYS[1])
+if not value then return 3 end
+if value ~= ARGV[1] or left < 0 or left > tonumber(ARGV[2]) then return 1 end
+return redis.call('DEL', KEYS[1]) and 0)"};
 
 /// The lock of `once`, with access to the details of its marker.
 class InspectableOnce : public redis_lock::detail::Once {
@@ -42,9 +65,39 @@ class InspectableOnce : public redis_lock::detail::Once {
       const std::chrono::milliseconds left{detail::integer_of(replies.back(), "PTTL")};
       if (!id || left.count() == -2) return std::nullopt;
       return Marker{std::string{detail::display_id(*id)},
-                    left.count() >= 0 ? std::optional{left} : std::nullopt};
+                    left.count() >= 0 ? std::optional{left} : std::nullopt, *id};
     };
     return transport.run_operation("get", name(), limits, read);
+  }
+
+  /// Removes `marker`, but not the marker of a later run, even if the deletion is sent again after
+  /// a lost reply. Returns `gone` if there is no marker, and `other_holder` if there is another
+  /// one. Throws redis_lock::Error.
+  ///
+  /// Runs with the same Options::id store the same value, so only its expiry identifies a marker.
+  /// A marker without expiry therefore first gets a distant one, which lets no job run.
+  [[nodiscard]] redis_lock::detail::ScriptResult remove_marker(const Marker& marker) {
+    namespace detail = redis_lock::detail;
+    using std::chrono::milliseconds;
+    // The most that the marker can have left now, if the clocks drift by up to 1 % and 2 ms.
+    const auto most_left = [&]() -> milliseconds {
+      if (!marker.time_left) return detail::longest;
+      const auto age =
+          std::chrono::floor<milliseconds>(detail::Time::clock::now() - marker.read_at);
+      return *marker.time_left - age + age / 100 + milliseconds{2};
+    };
+    auto& transport = state().backend().transport();
+    const auto key = key_of_value();
+    const auto limits = transport.default_limits(transport.slot_of(key));
+    const auto run = [&](std::string_view script) {
+      return transport.run_operation("erase", name(), limits, [&](detail::Connection& connection) {
+        detail::Commands call;
+        call.add({"EVAL", script, "1", key, marker.value, std::to_string(most_left().count())});
+        return detail::script_result_of(detail::send_command(connection, call), "EVAL");
+      });
+    };
+    if (!marker.time_left) (void)run(add_expiry_script);
+    return run(delete_marker_script);
   }
 };
 
