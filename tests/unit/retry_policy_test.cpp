@@ -27,6 +27,7 @@ struct Cause {
 constexpr Cause refused{errc::connection_failed, "refused", Kind::transient};
 constexpr Cause closed{errc::connection_failed, "closed", Kind::transient};
 constexpr Cause timeout{errc::timed_out, "no answer", Kind::transient};
+constexpr Cause may_have_run{errc::timed_out, "may have run", Kind::temporary};
 constexpr Cause readonly{errc::server_error, "READONLY", Kind::replica};
 constexpr Cause moved{errc::server_error, "MOVED", Kind::redirect};
 constexpr Cause denied{errc::authentication_failed, "WRONGPASS", Kind::final};
@@ -128,6 +129,9 @@ std::vector<Row> rows() {
       {{}, {{closed, pooled, 1ms}, {timeout, fresh, 6s}}, "no answer"},
       {{}, {{refused, unopened, 1ms}, {readonly, fresh, 6s}}, "READONLY"},
       {timed, {{refused, unopened, 1ms}, {timeout, unopened, 2s}}, "refused"},
+      // No earlier error replaces the timeout of a guarded write.
+      {{}, {{readonly, pooled, 1ms}, {may_have_run, fresh, 6s}}, "may have run"},
+      {timed, {{refused, unopened, 1ms}, {may_have_run, pooled, 2s}}, "may have run"},
       // Only the first redirect is followed immediately, and without a limit.
       {on_cluster, {{moved, fresh, 1ms}}, "now"},
       {on_cluster, {{moved, pooled, 1ms}, {moved, pooled, 1s}}, "back-off, until 5001"},
