@@ -20,6 +20,7 @@ from pathlib import Path
 
 KEYS = 100
 PATIENCE = 60  # seconds; only a failing test waits so long
+RETRY_PAUSE = 60  # seconds for which Redis 7 or later waits after three failed rewrites
 
 
 def section(heading: str) -> str:
@@ -35,11 +36,23 @@ def inline_code(before: str) -> str:
     """Returns the code that follows the words `before` in the steps."""
     steps = " ".join(section("A server with data").split())
     (code,) = re.findall(f"{re.escape(before)} `([^`]+)`", steps)
-    return code
+    return str(code)
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE
+def states_to_skip() -> set[str]:
+    """Returns the lines of INFO that a server must show to be skipped."""
+    paragraph = section("A server with data").split("\nSkip any server")[1].split("\n\n")[0]
+    return set(re.findall(r"`(aof_\w+:\w+)`", paragraph))
+
+
+def states_of_step_4() -> set[str]:
+    """Returns the lines of INFO that step 4 checks. Unless it names any, it means those above."""
+    step = section("A server with data").split("\n4. ")[1].split("\n\n")[0]
+    return set(re.findall(r"`(aof_\w+:\w+)`", step)) or states_to_skip()
+
+
+def wait_until(condition: Callable[[], bool], seconds: int = PATIENCE) -> None:
+    deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
             raise TimeoutError("the condition did not become true")
@@ -107,6 +120,19 @@ class Server:
         found = re.search(rf"^{product}_version:(\d+)\.(\d+)", self.send("INFO"), re.MULTILINE)
         return tuple(map(int, found.groups())) if found else ()
 
+    def shows(self, lines: set[str]) -> bool:
+        return lines <= set(self.send("INFO", "persistence").split())
+
+    def fill_disk(self) -> None:
+        """Makes rewrites fail. Unlike file permissions, a limit on file sizes also binds root."""
+        _, hard_limit = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.prlimit(self.process.pid, resource.RLIMIT_CORE, (0, 0))
+        resource.prlimit(self.process.pid, resource.RLIMIT_FSIZE, (500, hard_limit))
+
+    def free_disk(self) -> None:
+        resource.prlimit(self.process.pid, resource.RLIMIT_FSIZE,
+                         resource.getrlimit(resource.RLIMIT_FSIZE))
+
     def await_master(self) -> None:
         wait_until(lambda: "connected" in self.send("ROLE").split())
 
@@ -166,7 +192,7 @@ class Steps(unittest.TestCase):
     def save_setting(self, *servers: Server) -> None:
         """Follows step 4."""
         for server in servers:
-            self.assertIn(inline_code("each still has"), server.send("INFO", "persistence"))
+            self.assertTrue(server.shows(states_of_step_4()))
         for server in servers:
             server.configure(inline_code("the setting"))
 
@@ -224,18 +250,54 @@ class Steps(unittest.TestCase):
 
     def test_rewrite_fails_until_the_disk_has_room(self) -> None:
         server = self.master("logfile /dev/null")
-        pid, limits = server.process.pid, resource.getrlimit(resource.RLIMIT_FSIZE)
-        resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
-        resource.prlimit(pid, resource.RLIMIT_FSIZE, (500, limits[1]))
+        server.fill_disk()
         self.expect_failure(server, "the AOF is incomplete")
         server.send("CONFIG", "SET", "appendonly", "no")
-        resource.prlimit(pid, resource.RLIMIT_FSIZE, limits)
+        server.free_disk()
         self.slow_down_saving(server)
         self.expect_success(server)
         self.save_setting(server)
         server.crash()
         server.start()
         self.expect_data(server)
+
+    def master_whose_first_rewrite_failed(self) -> Server:
+        """Returns a server with a snapshot, a saved `appendonly yes`, and a full disk."""
+        # "hz 1" slows the server's retries, so that a test rarely has to wait for RETRY_PAUSE.
+        server = self.master("logfile /dev/null", "hz 1")
+        self.assertEqual(server.send("SAVE"), "OK")
+        server.configure("appendonly yes")
+        server.fill_disk()
+        self.assertEqual(server.send("CONFIG", "SET", "appendonly", "yes"), "OK")
+        wait_until(lambda: server.shows({"aof_enabled:1", "aof_last_bgrewrite_status:err"}))
+        return server
+
+    def test_failed_first_rewrite_is_not_skipped(self) -> None:
+        server = self.master_whose_first_rewrite_failed()
+        self.assertFalse(server.shows(states_to_skip()))
+        self.expect_failure(server, "the AOF is incomplete")
+        server.free_disk()
+        # The AOF was on before, so it stays on, and the server itself retries the rewrite.
+        wait_until(lambda: self.paste_block(server).startswith("Done"), RETRY_PAUSE + PATIENCE)
+        self.save_setting(server)
+        server.crash()
+        server.start()
+        self.expect_data(server)
+        self.assertTrue(server.shows(states_to_skip()))
+
+    def test_failed_first_rewrite_does_not_pass_step_4(self) -> None:
+        self.assertFalse(self.master_whose_first_rewrite_failed().shows(states_of_step_4()))
+
+    def test_unfinished_first_rewrite_is_not_skipped(self) -> None:
+        for command in "PING", "BGSAVE":  # a running snapshot postpones the rewrite
+            with self.subTest(command):
+                server = self.master(f"rdb-key-save-delay {PATIENCE * 10**6 // KEYS}")
+                server.send(command)
+                self.assertEqual(server.send("CONFIG", "SET", "appendonly", "yes"), "OK")
+                is_skipped = server.shows(states_to_skip())
+                server.send("CONFIG", "SET", "appendonly", "no")  # ends the process that rewrites
+                server.send("SHUTDOWN", "NOSAVE")  # ends the process that takes the snapshot
+                self.assertFalse(is_skipped)
 
     def test_server_has_only_arguments(self) -> None:
         server = Server(self)
