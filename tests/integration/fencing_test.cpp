@@ -274,6 +274,20 @@ TEST_F(Guarded, ReportsTheLossItFindsOnce) {
   EXPECT_EQ(reported, 1);
 }
 
+TEST_F(Guarded, ScriptIsNotRetriedBecauseOfATextThatItsErrorQuotes) {
+  lock.lock();
+  for (const std::string failure :
+       {"return redis.error_reply('ERR no such item: ' .. ARGV[1])", "error(ARGV[1])"}) {
+    for (const std::string text : {"BUSY", "x while the cluster is down", "x@user_script BUSY x"}) {
+      redis.command("DEL", data);
+      const auto script = "redis.call('INCR', KEYS[1]) " + failure;
+      EXPECT_THAT(message_of<Error>([&] { lock.guarded_eval(script, {data}, {text}); }),
+                  HasSubstr(text));
+      ASSERT_EQ(redis.string("GET", data), "1") << text << " in " << failure;
+    }
+  }
+}
+
 TEST_F(Guarded, OnceDoesNotTakeSimilarDataForAStoredReply) {
   lock.lock();
   for (const auto* const text : {"", "reply", "reply-1", "Reply:1", "a reply:1"}) {
