@@ -203,6 +203,35 @@ TEST_F(Guarded, OnceRunsOnceAndReturnsTheSameReply) {
   }
 }
 
+/// Returns a text that is equal for equal replies.
+std::string shape_of(const redis_lock::Reply& reply) {
+  auto text = std::to_string(static_cast<int>(reply.kind)) + ':' + reply.text + ':' +
+              std::to_string(reply.integer) + '[';
+  for (const auto& element : reply.elements) text += shape_of(element);
+  return text + ']';
+}
+
+TEST_F(Guarded, OnceReturnsTheWholeFirstReplyIfItHasJsonNulls) {
+  const std::string script = "redis.call('INCR', KEYS[1]) return cjson.decode(ARGV[1])";
+  lock.lock();
+  int runs = 0;
+  for (const std::string json : {"[7, null, 1250]", "[null, [1, null], null]", "null",
+                                 "[[[[[[null, 1]]]]]]", R"({"err": null})", R"({"err": 0})"}) {
+    const auto kept = data + ":done" + std::to_string(++runs);
+    const auto plain = shape_of(lock.guarded_eval("return cjson.decode(ARGV[1])", {}, {json}));
+    for (int call = 0; call < 2; ++call)
+      EXPECT_EQ(shape_of(lock.guarded_once(kept, 50s, script, {data}, {json})), plain) << json;
+    EXPECT_EQ(redis.string("GET", data), std::to_string(runs)) << json;
+  }
+}
+
+TEST_F(Guarded, OnceDoesNotChangeTheReplyThatItStores) {
+  // With RESP3, Redis sends false as a number, and no longer as a null.
+  const std::string script = "if redis.setresp then redis.setresp(3) end return {cjson.null}";
+  lock.lock();
+  EXPECT_TRUE(lock.guarded_once(data, 50s, script).elements.at(0).is_nil());
+}
+
 TEST_F(Guarded, OnceSeesItsKeysAndArgumentsOnly) {
   lock.lock();
   const auto reply = lock.guarded_once(data + ":done", 50s,
