@@ -72,6 +72,7 @@ BasicLock<Backend>::BasicLock(State* state) noexcept : state_(state) {}
 
 template <class Backend>
 BasicLock<Backend>::~BasicLock() {
+  const detail::ErrnoGuard same_errno;
   const auto entry_points = state_->entry_points();
   entry_points.close(*state_, detail::ReleaseMode::blocking);
   if (entry_points.can_be_destroyed(*state_, detail::OtherStates::unused)) {
@@ -98,6 +99,7 @@ bool BasicLock<Backend>::acquire_until(const detail::Deadline& deadline) {
 
 template <class Backend>
 void BasicLock<Backend>::unlock() noexcept {
+  const detail::ErrnoGuard same_errno;
   state_->entry_points().unlock(*state_);
 }
 
@@ -114,6 +116,7 @@ bool BasicLock<Backend>::try_lock(std::error_code& error) noexcept {
 
 template <class Backend>
 void BasicLock<Backend>::unlock(std::error_code& error) noexcept {
+  const detail::ErrnoGuard same_errno;
   detail::catch_as_error_code(error,
                               [this] { return state_->entry_points().release(*state_), true; });
 }

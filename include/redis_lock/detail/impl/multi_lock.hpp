@@ -17,6 +17,7 @@
 #include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/impl/lock.hpp>
 #include <redis_lock/detail/impl/lock_in_order.hpp>
 #include <redis_lock/detail/lock/entry_points.hpp>
@@ -44,6 +45,7 @@ REDIS_LOCK_DEFINITION MultiLock::MultiLock(Client client, std::vector<std::strin
 }
 
 REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
+  const detail::ErrnoGuard same_errno;
   // A callback of one lock may wait for any of the others, or use them. So all waits end before the
   // first callback is awaited, and all callbacks end before the first lock is destroyed.
   for (auto& each : *this) each.state().cancel_waits();

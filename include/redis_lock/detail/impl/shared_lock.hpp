@@ -207,6 +207,7 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
 // A callback of the writer may use the reader states, so the writer is closed first. Each reader
 // state then shuts down its own callbacks.
 REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
+  const detail::ErrnoGuard same_errno;
   const auto& endpoint = state().backend().transport().endpoint();
   const auto until = detail::after(detail::Time::clock::now(), endpoint.command_timeout);
   state().entry_points().close(state(), detail::ReleaseMode::blocking);
@@ -228,6 +229,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::unlock_shared() noexcept {
+  const detail::ErrnoGuard same_errno;
   const detail::ThreadReaderGuard mine{readings_, true};
   mine->entry_points().unlock(*mine);
 }
@@ -242,6 +244,7 @@ REDIS_LOCK_DEFINITION bool SharedLock::try_lock_shared(std::error_code& error) n
 }
 
 REDIS_LOCK_DEFINITION void SharedLock::unlock_shared(std::error_code& error) noexcept {
+  const detail::ErrnoGuard same_errno;
   detail::catch_as_error_code(error, [this] {
     const detail::ThreadReaderGuard mine{readings_, true};
     return mine->entry_points().release(*mine), true;
