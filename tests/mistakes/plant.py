@@ -8,6 +8,7 @@ from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
 DETAIL = 'include/redis_lock/detail/'
+MARKER = 'tools/redis-lock/marker.hpp'  # the one file of the command that the quick tests include
 SCRIPTS = DETAIL + 'protocol/scripts.hpp'
 COMMANDS = DETAIL + 'protocol/commands.hpp'
 SITE_LIMIT = 4096  # switches.hpp has the same two limits
@@ -75,7 +76,7 @@ def read_lists(lists: list[Path]) -> tuple[list[Mistake], list[str]]:
         if not parts:
             raise SystemExit(f'Not a mistake: "{entry}"')
         name, file, listed_line, before, right, wrong, after, test = parts.groups('')
-        source = (PROJECT / DETAIL / file).resolve()
+        source = (PROJECT / (file if file == MARKER else DETAIL + file)).resolve()
         text = source.read_text() if source.is_file() else ''
         place = locate(text, int(listed_line), before, right, after)
         if not place:
@@ -149,7 +150,7 @@ def all_files() -> list[str]:
 def planted_files() -> list[str]:
     """Returns the files that the copy may change. Needs no git checkout."""
     headers = [str(path.relative_to(PROJECT)) for path in PROJECT.glob('include/**/*.hpp')]
-    return [*headers, 'tests/CMakeLists.txt']
+    return [*headers, MARKER, 'tests/CMakeLists.txt']
 
 
 def make_copy(copy: Path, paths: list[str], mistakes: list[Mistake]) -> None:
@@ -159,7 +160,7 @@ def make_copy(copy: Path, paths: list[str], mistakes: list[Mistake]) -> None:
         if not source.is_file():
             continue
         content = source.read_bytes()
-        if path.startswith('include/'):
+        if path.startswith('include/') or path == MARKER:
             content = planted_header(path, content.decode(), mistakes).encode()
         elif path == 'tests/CMakeLists.txt':
             content = with_listener(content.decode()).encode()
