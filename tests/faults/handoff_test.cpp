@@ -28,6 +28,13 @@ TEST_F(HandoffAfterAWrite, HappensIfTheWriteIsConfirmed) {
   EXPECT_TRUE(is_handed_off(lock));
 }
 
+TEST_F(HandoffAfterAWrite, HappensIfTheWriteSucceedsAfterARefusal) {
+  lock.lock();
+  proxy.log_out_connections("LOADING Redis is loading the dataset in memory");
+  lock.guarded_set("balance", "1");
+  EXPECT_TRUE(is_handed_off(lock));
+}
+
 TEST_F(HandoffAfterAWrite, IsSkippedInThatTurnIfTheWriteHasFailed) {
   lock.lock();
   proxy.inject("EVAL", Fault::lose_reply);

@@ -32,6 +32,10 @@ class MarkerRemoval : public BehindLossyProxy, public ::testing::WithParamInterf
     return redis_lock::call_once(direct_client, name, GetParam().period, job, options);
   }
 
+  [[nodiscard]] int scripts_before_deletion() const {
+    return !marker.time_left && marker.value == GetParam().id ? 1 : 0;
+  }
+
   redis_lock_command::InspectableOnce once{patient_client, name, redis_lock::no_expiry, {}};
   redis_lock_command::Marker marker;
 };
@@ -43,7 +47,7 @@ INSTANTIATE_TEST_SUITE_P(, MarkerRemoval,
                          [](const auto& test) { return test.param.name; });
 
 TEST_P(MarkerRemoval, SparesTheMarkerOfTheRunThatItHasAllowed) {
-  proxy.inject("EVAL", Fault::lose_reply, 1, /*spared=*/marker.time_left ? 0 : 1);
+  proxy.inject("EVAL", Fault::lose_reply, 1, scripts_before_deletion());
   proxy.refuse_connections();
   auto result = in_background([this] { return once.remove_marker(marker); });
   EXPECT_TRUE(eventually([this] { return runs_job(); }));
@@ -53,7 +57,7 @@ TEST_P(MarkerRemoval, SparesTheMarkerOfTheRunThatItHasAllowed) {
 }
 
 TEST_P(MarkerRemoval, SucceedsAfterALostRequest) {
-  proxy.inject("EVAL", Fault::lose_request, 1, /*spared=*/marker.time_left ? 0 : 1);
+  proxy.inject("EVAL", Fault::lose_request, 1, scripts_before_deletion());
   EXPECT_EQ(once.remove_marker(marker), Result::ok);
   EXPECT_EQ(proxy.faults_left(), 0U);
   EXPECT_EQ(once.remove_marker(marker), Result::gone);
@@ -79,6 +83,14 @@ TEST_F(MarkerAge, CountsFromWhenItWasRead) {
   redis.command("SET", "once:name", "host", "PX", 55 * 60'000);
   EXPECT_EQ(once.remove_marker(marker), redis_lock::detail::ScriptResult::other_holder);
   redis.command("SET", "once:name", "host", "PX", 50 * 60'000);
+  EXPECT_EQ(once.remove_marker(marker), redis_lock::detail::ScriptResult::ok);
+}
+
+TEST_F(MarkerAge, DoesNotMatterForARandomId) {
+  redis_lock_command::InspectableOnce once{patient_client, name, redis_lock::no_expiry, {}};
+  ASSERT_TRUE(redis_lock::call_once(direct_client, name, 1h, [] {}));
+  auto marker = once.read_marker(soon).value();
+  marker.read_at -= 10min;  // as if the server's clock had been set back
   EXPECT_EQ(once.remove_marker(marker), redis_lock::detail::ScriptResult::ok);
 }
 

@@ -94,6 +94,28 @@ TEST_F(ResetOfALock, DoesNotRepeatTheScriptThatFreesAnyHolder) {
   EXPECT_EQ(redis.string("GET", key), "third");
 }
 
+TEST_F(ResetOfALock, FreesNothingWhileTheScriptThatFreesAnyHolderCanStillRun) {
+  redis.command("SET", key, "first");
+  auto result = reset_until_first_script();
+  redis.command("SET", key, "first\x1fkept");
+  proxy.inject("EVALSHA", Fault::lose_request);
+  proxy.deliver_held();
+  EXPECT_FALSE(result.get());
+  EXPECT_TRUE(redis.exists(key)) << "the lost script would free the next holder too";
+}
+
+TEST_F(ResetOfALock, NeedsNoFurtherRightAfterALostReply) {
+  redis.say("ACL SETUSER cleaner on >secret ~* +get +eval +evalsha +del +lpush +pexpire");
+  redis.command("SET", key, crashed_id);
+  proxy.inject("EVALSHA", Fault::lose_reply);
+  auto endpoint = proxy.endpoint();
+  endpoint.username = "cleaner";
+  endpoint.password = "secret";
+  endpoint.command_timeout = endpoint.retry_for = 20s;
+  EXPECT_FALSE(Lock(endpoint, name).reset());
+  EXPECT_FALSE(redis.exists(key));
+}
+
 TEST_F(ResetOfALock, StartsAgainAfterTheRefusalOfAFormerMaster) {
   const RedisServer successor;
   Redis at_successor{successor.endpoint()};

@@ -27,20 +27,18 @@ struct Marker {
   redis_lock::detail::Time read_at = redis_lock::detail::Time::clock::now();
 };
 
-// Both scripts take the key of a marker, its value, and a time in milliseconds. Their results are
-// those of ScriptResult.
-
-/// Gives the marker that lifetime, if it has that value and no expiry.
+/// Gives a marker that has the value ARGV[1] and no expiry a lifetime of ARGV[2] ms. Returns 0.
 inline constexpr std::string_view add_expiry_script{R"(
 if redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('PTTL', KEYS[1]) == -1 then
   redis.call('PEXPIRE', KEYS[1], ARGV[2])
 end
 return 0)"};
-/// Deletes the marker, if it has that value and expires within that time.
+/// Deletes a marker that has the value ARGV[1]. Unless ARGV[2] is empty, the marker must also
+/// expire within that many ms. Returns a ScriptResult.
 inline constexpr std::string_view delete_marker_script{R"(
 local value, left = redis.call('GET', KEYS[1]), redis.call('PTTL', KEYS[1])
 if not value then return 3 end
-if value ~= ARGV[1] or left < 0 or left > tonumber(ARGV[2]) then return 1 end
+if value ~= ARGV[1] or ARGV[2] ~= '' and (left < 0 or left > tonumber(ARGV[2])) then return 1 end
 return redis.call('DEL', KEYS[1]) and 0)"};
 
 /// The lock of `once`, with access to the details of its marker.
@@ -70,15 +68,19 @@ class InspectableOnce : public redis_lock::detail::Once {
     return transport.run_operation("get", name(), limits, read);
   }
 
-  /// Removes `marker`, but not the marker of a later run, even if the deletion is sent again after
-  /// a lost reply. Returns `gone` if there is no marker, and `other_holder` if there is another
-  /// one. Throws redis_lock::Error.
+  /// Removes `marker` if it is still there, and is safe to retry. Returns `gone` if there is no
+  /// marker, and `other_holder` if there is another one. Throws redis_lock::Error.
   ///
-  /// Runs with the same Options::id store the same value, so only its expiry identifies a marker.
-  /// A marker without expiry therefore first gets a distant one, which lets no job run.
+  /// A value that ends in the 32 digits of a random id identifies its run. But runs with the same
+  /// Options::id store the same value, so that only the expiry tells their markers apart. If such a
+  /// marker has no expiry, it first gets one in 100 years, and so still prevents a run.
   [[nodiscard]] redis_lock::detail::ScriptResult remove_marker(const Marker& marker) {
     namespace detail = redis_lock::detail;
     using std::chrono::milliseconds;
+    const auto& value = marker.value;
+    const bool is_unique =
+        value.size() >= 32 &&
+        value.find_first_not_of("0123456789abcdef", value.size() - 32) == value.npos;
     // The most that the marker can have left now, if the clocks drift by up to 1 % and 2 ms.
     const auto most_left = [&]() -> milliseconds {
       if (!marker.time_left) return detail::longest;
@@ -92,11 +94,12 @@ class InspectableOnce : public redis_lock::detail::Once {
     const auto run = [&](std::string_view script) {
       return transport.run_operation("erase", name(), limits, [&](detail::Connection& connection) {
         detail::Commands call;
-        call.add({"EVAL", script, "1", key, marker.value, std::to_string(most_left().count())});
+        call.add({"EVAL", script, "1", key, value,
+                  is_unique ? "" : std::to_string(most_left().count())});
         return detail::script_result_of(detail::send_command(connection, call), "EVAL");
       });
     };
-    if (!marker.time_left) (void)run(add_expiry_script);
+    if (!is_unique && !marker.time_left) (void)run(add_expiry_script);
     return run(delete_marker_script);
   }
 };
