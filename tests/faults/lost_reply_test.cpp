@@ -255,10 +255,23 @@ TEST_F(LostReply, ToTheResetOfAQuorumLock) {
   QuorumLock lock{proxies.clients("retry_for=20s&command_timeout=20s"), name};
   ASSERT_FALSE(lock.locked());
   nodes.command("SET", key, "old");
-  proxies.each([](Proxy& each) { each.inject("EVAL", Fault::lose_reply); });
-  EXPECT_FALSE(lock.reset()) << "the first copies have freed the lock";
-  EXPECT_GE(nodes.redis().calls_of("eval"), 2);
-  EXPECT_FALSE(lock.locked());
+  proxies.each([](Proxy& each) {
+    each.inject("EVAL", Fault::lose_reply);
+    each.hold(2);
+  });
+  auto result = in_background([&] { return lock.reset(); });
+  // The reset need not wait for the last node.
+  EXPECT_TRUE(eventually([&] {
+    const auto values = nodes.values(key);
+    return std::count(values.begin(), values.end(), "old") <= 1;
+  }));
+  nodes.command("SET", key, "next");
+  proxies.each([](Proxy& each) {
+    each.hold(0);
+    each.deliver_held();
+  });
+  (void)result.get();
+  EXPECT_NE(lock.owner(), "next");
 }
 
 TEST_F(LostReply, ToTheResetOfAMarker) {
