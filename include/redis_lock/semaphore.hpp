@@ -122,7 +122,8 @@ class REDIS_LOCK_CAPABILITY("mutex") Semaphore : public BasicLock<detail::Single
   [[nodiscard]] std::size_t available();
 
   /// Frees all permits whoever holds them, and wakes waiters, in one round trip. This is meant for
-  /// operators, like Lock::reset(). Returns whether any permit was held. Throws Error.
+  /// operators. Returns whether any permit was held. Throws Error. Unlike Lock::reset(), it can
+  /// also free a waiter that it has woken: see docs/errors.md, "When a reply is lost".
   using BasicLock::reset;
   /// Frees all permits of `holder`, and wakes as many waiters, in one round trip. `holder` is an id
   /// as holders() returns it. Returns whether it held any permit. Throws Error.

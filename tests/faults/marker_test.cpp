@@ -43,7 +43,9 @@ class MarkerRemoval : public BehindLossyProxy, public ::testing::WithParamInterf
 INSTANTIATE_TEST_SUITE_P(, MarkerRemoval,
                          Values(JobKind{"daily", "", 24h}, JobKind{"daily_with_id", "host", 24h},
                                 JobKind{"single", "", redis_lock::no_expiry},
-                                JobKind{"single_with_id", "host", redis_lock::no_expiry}),
+                                JobKind{"single_with_id",
+                                        "0123456789abcdef0123456789abcdef01234567",
+                                        redis_lock::no_expiry}),
                          [](const auto& test) { return test.param.name; });
 
 TEST_P(MarkerRemoval, SparesTheMarkerOfTheRunThatItHasAllowed) {

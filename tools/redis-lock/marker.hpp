@@ -71,16 +71,15 @@ class InspectableOnce : public redis_lock::detail::Once {
   /// Removes `marker` if it is still there, and is safe to retry. Returns `gone` if there is no
   /// marker, and `other_holder` if there is another one. Throws redis_lock::Error.
   ///
-  /// A value that ends in the 32 digits of a random id identifies its run. But runs with the same
-  /// Options::id store the same value, so that only the expiry tells their markers apart. If such a
-  /// marker has no expiry, it first gets one in 100 years, and so still prevents a run.
+  /// A value that ends in exactly 32 hexadecimal digits is taken for a random id, which identifies
+  /// its run. But runs with the same Options::id store the same value, so that only the expiry
+  /// tells their markers apart. If such a marker has no expiry, it first gets one in 100 years, and
+  /// so still prevents a run.
   [[nodiscard]] redis_lock::detail::ScriptResult remove_marker(const Marker& marker) {
     namespace detail = redis_lock::detail;
     using std::chrono::milliseconds;
     const auto& value = marker.value;
-    const bool is_unique =
-        value.size() >= 32 &&
-        value.find_first_not_of("0123456789abcdef", value.size() - 32) == value.npos;
+    const bool is_unique = value.size() - (value.find_last_not_of("0123456789abcdef") + 1) == 32;
     // The most that the marker can have left now, if the clocks drift by up to 1 % and 2 ms.
     const auto most_left = [&]() -> milliseconds {
       if (!marker.time_left) return detail::longest;
