@@ -119,10 +119,11 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
 [[nodiscard]] inline Keys routable_keys(const Endpoint& endpoint, const std::string& name,
                                         const Options& options, Keys::Kind kind = Keys::Kind::lock,
                                         std::size_t capacity = 0) {
-  auto keys = in_namespace(endpoint, keys_of(name, options, kind, capacity));
+  const bool needs_tag = !endpoint.cluster.empty() &&
+                         !hash_tag(in_namespace(endpoint, keys_of(name, options, kind).lock));
+  auto keys =
+      in_namespace(endpoint, keys_of(needs_tag ? '{' + name + '}' : name, options, kind, capacity));
   if (endpoint.cluster.empty()) return keys;
-  if (!hash_tag(keys.lock))
-    keys = in_namespace(endpoint, keys_of('{' + name + '}', options, kind, capacity));
   const auto slot = slot_of(keys.lock);
   // The keys of a SharedLock differ only in their prefixes, so if the signal is in the slot, all
   // are.
