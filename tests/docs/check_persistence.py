@@ -20,12 +20,11 @@ from pathlib import Path
 
 KEYS = 100
 PATIENCE = 60  # seconds; only a failing test waits so long
-RETRY_PAUSE = 60  # seconds for which Redis 7 or later waits after three failed rewrites
 
 
 def section(heading: str) -> str:
     page = Path(sys.argv[1]).read_text(encoding="utf-8")
-    return page.split(f"\n### {heading}\n")[1].split("\n### ")[0]
+    return page.split(f"\n### {heading}\n")[1].split("\n##")[0]
 
 
 def block(heading: str, language: str) -> str:
@@ -51,8 +50,16 @@ def states_of_step_4() -> set[str]:
     return set(re.findall(r"`(aof_\w+:\w+)`", step)) or states_to_skip()
 
 
-def wait_until(condition: Callable[[], bool], seconds: int = PATIENCE) -> None:
-    deadline = time.monotonic() + seconds
+def states_to_keep_present_data() -> set[str]:
+    """Returns the lines of INFO that allow a restart after writes were dropped."""
+    advice = " ".join(section("If a restart has dropped writes").split())
+    if re.search(r"four states[^]]*\]\(#a-server-with-data\)", advice):
+        return states_to_skip()
+    return set(re.findall(r"`(aof_\w+:\w+)`", advice))
+
+
+def wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + PATIENCE
     while not condition():
         if time.monotonic() > deadline:
             raise TimeoutError("the condition did not become true")
@@ -263,7 +270,7 @@ class Steps(unittest.TestCase):
 
     def master_whose_first_rewrite_failed(self) -> Server:
         """Returns a server with a snapshot, a saved `appendonly yes`, and a full disk."""
-        # "hz 1" slows the server's retries, so that a test rarely has to wait for RETRY_PAUSE.
+        # "hz 1" slows the server's retries, so that they rarely overlap with a test's commands.
         server = self.master("logfile /dev/null", "hz 1")
         self.assertEqual(server.send("SAVE"), "OK")
         server.configure("appendonly yes")
@@ -272,13 +279,43 @@ class Steps(unittest.TestCase):
         wait_until(lambda: server.shows({"aof_enabled:1", "aof_last_bgrewrite_status:err"}))
         return server
 
+    def master_whose_later_rewrite_failed(self) -> Server:
+        """Returns a server whose disk has room again, but which does not retry the rewrite."""
+        server = self.master("logfile /dev/null", "appendonly yes", "appendfsync always")
+        server.fill_disk()
+        server.send("BGREWRITEAOF")
+        wait_until(lambda: server.shows({"aof_last_bgrewrite_status:err"}))
+        server.free_disk()
+        return server
+
+    def repeat_rewrite(self, server: Server) -> None:
+        """Follows the remedy for an incomplete AOF that was on before."""
+        remedy = inline_code("left the AOF on, run")
+        # A retry that the server began on the full disk would still fail.
+        wait_until(lambda: server.shows({"aof_rewrite_in_progress:0"}))
+        server.paste(remedy)
+        self.expect_success(server)
+
+    def test_failed_later_rewrite_is_repeated(self) -> None:
+        server = self.master_whose_later_rewrite_failed()
+        self.expect_failure(server, "the AOF is incomplete")
+        self.repeat_rewrite(server)
+        server.crash()
+        server.start()
+        self.expect_data(server)
+
+    def test_only_a_successful_rewrite_allows_the_restart_after_dropped_writes(self) -> None:
+        server = self.master_whose_later_rewrite_failed()
+        self.assertFalse(server.shows(states_to_keep_present_data()))
+        server.send("BGREWRITEAOF")
+        wait_until(lambda: server.shows(states_to_keep_present_data()))
+
     def test_failed_first_rewrite_is_not_skipped(self) -> None:
         server = self.master_whose_first_rewrite_failed()
         self.assertFalse(server.shows(states_to_skip()))
         self.expect_failure(server, "the AOF is incomplete")
         server.free_disk()
-        # The AOF was on before, so it stays on, and the server itself retries the rewrite.
-        wait_until(lambda: self.paste_block(server).startswith("Done"), RETRY_PAUSE + PATIENCE)
+        self.repeat_rewrite(server)
         self.save_setting(server)
         server.crash()
         server.start()
