@@ -37,7 +37,8 @@ namespace redis_lock {
 /// expires. Leases are measured on the server's clock, so a client with a wrong clock cannot expire
 /// another client's permit.
 ///
-/// **Order.** Waiters get permits in the order in which they reached Redis.
+/// **Order.** Waiters normally get permits in the order in which they reached Redis. See
+/// docs/delays.md, "Order", for the exceptions.
 ///
 /// **The number of permits** is not stored in Redis: each holder applies its own. If the numbers
 /// differ, a holder with a larger number enters while one with a smaller number waits. A signal

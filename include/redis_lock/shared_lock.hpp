@@ -53,10 +53,10 @@ class ReaderStates;
 /// **Queries.** locked() and owner() report the writer, even while it is still waiting for readers
 /// to leave. To list readers, use holders().
 ///
-/// **Order.** Readers and writers wait in one queue, in the order in which they reached Redis, so
-/// neither side starves. A writer at the front keeps newcomers out while it waits for the readers
-/// to leave, even if it has a deadline. After a writer, all readers up to the next writer enter
-/// together.
+/// **Order.** Readers and writers wait in one queue, normally in the order in which they reached
+/// Redis, so neither side starves. A writer at the front keeps newcomers out while it waits for the
+/// readers to leave, even if it has a deadline. After a writer, all readers up to the next writer
+/// enter together.
 ///
 /// If several threads write through one object, only one at a time is in the queue in Redis, and
 /// the others queue in the process. A reader that arrives later may therefore overtake them, unless

@@ -38,8 +38,8 @@ struct Stats {
   /// Locks that were lost while they were held: the lease expired, or the key was deleted or taken.
   /// If this is not 0, find out why.
   std::uint64_t lost = 0;
-  /// Locks that unlock() could not release, because Redis was unreachable. They become free at the
-  /// latest when their leases expire.
+  /// Locks whose release has failed, for example because Redis was unreachable or refused it. They
+  /// become free at the latest when their leases expire.
   std::uint64_t abandoned = 0;
   /// Connections that were opened to replace a broken one, or one that the server closed. A wait
   /// that is stopped or cancelled closes its own connection, which does not count.
