@@ -28,8 +28,9 @@ bool is_healthy() { return true; }
 /// Assigns the next job to a worker. Returns false if there is no unassigned job.
 /// The workers find their jobs in the table `job`.
 bool give_next_job(Database& db) {
-  const auto [job] = db.row<1>("SELECT id FROM job WHERE worker IS NULL");
-  if (job == 0) return false;
+  const auto [exists, job] =
+      db.row<2>("SELECT 1, id FROM job WHERE worker IS NULL ORDER BY id LIMIT 1");
+  if (!exists) return false;
   const auto worker = "worker-" + std::to_string((job + 1) % 2 + 1);
   // A paused leader may resume after another has taken over, so assign only an unassigned job.
   if (db.run("UPDATE job SET worker = ? WHERE id = ? AND worker IS NULL", worker, job) == 1)

@@ -9,6 +9,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <cstdlib>
+#include <memory>
 #include <stdexcept>
 #include <string>
 #include <type_traits>
@@ -44,7 +45,7 @@ class Database {
     (void)row<0>(sql, values...);
     return sqlite3_changes(database_);
   }
-  /// Returns the first columns of the first row; zeros if there is none.
+  /// Returns the first columns of the first row; zeros if there is none. NULL is read as 0.
   template <std::size_t columns, class... Values>
   std::array<std::int64_t, columns> row(const std::string& sql, const Values&... values) {
     // SQLite locks the file, so a pause inside a transaction would block all other programs.
@@ -58,7 +59,9 @@ class Database {
       for (std::size_t i = 0; is_first && i < columns; ++i)
         found[i] = sqlite3_column_int64(statement, static_cast<int>(i));
     }
-    if (sqlite3_finalize(statement) != SQLITE_OK) fail(sql);
+    const std::unique_ptr<char, decltype(&sqlite3_free)> with_values{
+        sqlite3_expanded_sql(statement), &sqlite3_free};
+    if (sqlite3_finalize(statement) != SQLITE_OK) fail(with_values ? with_values.get() : sql);
     return found;
   }
   /// Calls `statements()` in a transaction. Commits and returns true if that returns true.

@@ -87,7 +87,7 @@ int main(int argc, char** argv) try {
   const auto balance = pool.get_number(client.key("balance"));
   // The tests of the recipes read their results from SQLite. Your program needs no such report.
   Database db{"CREATE TABLE IF NOT EXISTS report(account INTEGER PRIMARY KEY, balance INTEGER)"};
-  db.run("REPLACE INTO report VALUES (1, ?)", balance);
+  db.run("REPLACE INTO report(account, balance) VALUES (1, ?)", balance);
   std::cout << "after deposit " << id << ", the balance is " << balance << '\n';
 } catch (const std::exception& error) {
   std::cerr << "pool: " << error.what() << '\n';

@@ -28,12 +28,15 @@ using namespace std::chrono_literals;
 /// little. If this function throws, call it again with the same `id`.
 bool transfer(const redis_lock::Client& client, const std::string& id, const std::string& from,
               const std::string& to, long long amount) {
-  if (from == to) throw std::invalid_argument("a transfer needs two accounts");
+  if (from == to) throw std::invalid_argument("transfer " + id + " needs two accounts");
+  if (amount <= 0) throw std::invalid_argument("transfer " + id + " needs a positive amount");
   const std::vector<std::string> keys{client.key("balance:{bank}:" + from),
                                       client.key("balance:{bank}:" + to)};
   redis_lock::MultiLock accounts{client, {"{bank}:" + from, "{bank}:" + to}};
   const std::lock_guard guard{accounts};
   const auto old = accounts.guarded_eval("return redis.call('MGET', KEYS[1], KEYS[2])", keys);
+  for (const auto i : {0U, 1U})
+    if (old.elements.at(i).is_nil()) throw std::runtime_error("no such key: " + keys[i]);
   const auto source = std::stoll(old.elements.at(0).text) - amount;
   const auto target = std::stoll(old.elements.at(1).text) + amount;
   constexpr auto store = R"(
@@ -63,7 +66,8 @@ int main(int argc, char** argv) try {
       "CREATE TABLE IF NOT EXISTS report(account INTEGER PRIMARY KEY, balance INTEGER);"
       "CREATE TABLE IF NOT EXISTS transfer(id INTEGER PRIMARY KEY, source INTEGER, target INTEGER,"
       " amount INTEGER);"
-      "INSERT OR IGNORE INTO transfer VALUES (1, 1, 2, 30), (2, 3, 2, 20);"};
+      "INSERT OR IGNORE INTO transfer(id, source, target, amount)"
+      " VALUES (1, 1, 2, 30), (2, 3, 2, 20);"};
   const redis_lock::Client client{redis_url(argc, argv)};
   balances(client);
   const std::string id = argc > 2 ? argv[2] : "1";
@@ -73,7 +77,7 @@ int main(int argc, char** argv) try {
   std::cout << "transfer " << id << (booked ? ": booked\n" : ": declined\n");
   int account = 0;
   for (const auto& balance : balances(client)) {
-    db.run("REPLACE INTO report VALUES (?, ?)", ++account, balance.text);
+    db.run("REPLACE INTO report(account, balance) VALUES (?, ?)", ++account, balance.text);
     std::cout << "account " << account << " has " << balance.text << '\n';
   }
 } catch (const std::exception& error) {

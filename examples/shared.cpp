@@ -59,7 +59,7 @@ int main(int argc, char** argv) try {
   // data.get("prices") reads the key client.key("catalogue:prices").
   redis_lock::Cache data{client, "catalogue:"};
   const auto [articles, prices] = read(catalogue, data);
-  shown.run("INSERT INTO shown VALUES (?, ?)", articles, prices);
+  shown.run("INSERT INTO shown(articles, prices) VALUES (?, ?)", articles, prices);
   std::cout << "articles of version " << articles << ", prices of version " << prices << '\n';
   build(client, catalogue, data);
 } catch (const std::exception& error) {

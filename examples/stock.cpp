@@ -9,6 +9,7 @@
 #include <chrono>
 #include <iostream>
 #include <mutex>
+#include <stdexcept>
 #include <string>
 
 #include <redis_lock/redis_lock.hpp>
@@ -24,8 +25,11 @@ using namespace std::chrono_literals;
 /// If this function throws, call it again for the same order.
 bool sell(const redis_lock::Client& client, redis_lock::Lock& stock, const std::string& order,
           int pieces) {
+  if (pieces <= 0) throw std::invalid_argument("order " + order + " needs a positive quantity");
   constexpr auto take = R"(
-    if tonumber(redis.call('GET', KEYS[1])) < tonumber(ARGV[1]) then return 0 end
+    local left = redis.call('GET', KEYS[1])
+    if not left then return redis.error_reply('ERR no such key: ' .. KEYS[1]) end
+    if tonumber(left) < tonumber(ARGV[1]) then return 0 end
     redis.call('DECRBY', KEYS[1], ARGV[1])
     return 1)";
   const std::lock_guard guard{stock};
@@ -47,8 +51,9 @@ int main(int argc, char** argv) try {
     stock.guarded_eval("redis.call('SET', KEYS[1], 100, 'NX')", {client.key("stock:{screws}")});
   }
   for (;;) {
-    const auto [order, pieces] = db.row<2>("SELECT id, pieces FROM sale WHERE sold IS NULL");
-    if (order == 0) break;
+    const auto [exists, order, pieces] =
+        db.row<3>("SELECT 1, id, pieces FROM sale WHERE sold IS NULL ORDER BY id LIMIT 1");
+    if (!exists) break;
     const bool sold = sell(client, stock, std::to_string(order), static_cast<int>(pieces));
     db.run("UPDATE sale SET sold = ? WHERE id = ?", sold ? 1 : 0, order);
     std::cout << "order " << order << (sold ? ": sold\n" : ": sold out\n");

@@ -26,12 +26,13 @@ struct Grant {
 struct Provider {
   Grant request_token() {
     ++token_requests;
-    const auto [token] = db.row<1>("UPDATE provider SET token = token + 1 RETURNING token");
+    const auto [token] =
+        db.row<1>("UPDATE provider SET token = token + 1 WHERE id = 1 RETURNING token");
     return {std::to_string(token), lifetime};
   }
   /// Returns false if the token is not valid, like the HTTP status 401.
   bool call(const std::string& token) {
-    return token == std::to_string(db.row<1>("SELECT token FROM provider")[0]);
+    return token == std::to_string(db.row<1>("SELECT token FROM provider WHERE id = 1")[0]);
   }
 
   Database& db;
@@ -74,13 +75,13 @@ bool call_provider(redis_lock::Cache& cache, Provider& provider) {
 int main(int argc, char** argv) try {
   Database db{
       "CREATE TABLE IF NOT EXISTS provider(id INTEGER PRIMARY KEY, token INTEGER);"
-      "INSERT OR IGNORE INTO provider VALUES (1, 0);"
+      "INSERT OR IGNORE INTO provider(id, token) VALUES (1, 0);"
       "CREATE TABLE IF NOT EXISTS outcome(accepted INTEGER);"};
   Provider provider{db, std::chrono::seconds{argc > 2 ? std::stoi(argv[2]) : 3600}};
   redis_lock::Cache cache{redis_lock::Client{redis_url(argc, argv)}, "provider:"};
   for (int call = 0; call < 2; ++call) {
     const bool is_accepted = call_provider(cache, provider);
-    db.run("INSERT INTO outcome VALUES (?)", is_accepted);
+    db.run("INSERT INTO outcome(accepted) VALUES (?)", is_accepted);
     std::cout << (is_accepted ? "accepted" : "rejected") << ", after " << provider.token_requests
               << (provider.token_requests == 1 ? " token request\n" : " token requests\n");
   }

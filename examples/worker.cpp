@@ -36,8 +36,9 @@ std::stop_token stopped_by_sigterm() {
 
 /// Imports the next file, unless another instance has done so. Returns false if there is none.
 bool import_next(Database& db) {
-  const auto [file] = db.row<1>("SELECT id FROM file WHERE imported = 0");
-  if (file == 0) return false;
+  const auto [exists, file] =
+      db.row<2>("SELECT 1, id FROM file WHERE imported = 0 ORDER BY id LIMIT 1");
+  if (!exists) return false;
   if (db.run("UPDATE file SET imported = 1 WHERE id = ? AND imported = 0", file) == 1)
     std::cout << "file " << file << " is imported\n";
   return true;
@@ -56,7 +57,8 @@ void import_all(const redis_lock::Client& client, Database& db, const std::stop_
 int main(int argc, char** argv) try {
   const auto stop = stopped_by_sigterm();
   Database db{
-      "CREATE TABLE IF NOT EXISTS file(id INTEGER PRIMARY KEY, imported INTEGER DEFAULT 0);"
+      "CREATE TABLE IF NOT EXISTS file(id INTEGER PRIMARY KEY,"
+      " imported INTEGER NOT NULL DEFAULT 0);"
       "INSERT OR IGNORE INTO file(id) VALUES (1), (2), (3);"};
   import_all(redis_lock::Client{redis_url(argc, argv)}, db, stop);
 } catch (const std::exception& error) {

@@ -17,7 +17,7 @@ version=14  # Debian 12
 source tests/support/common.sh
 install_missing clang-format clang-tidy libhiredis-dev libasio-dev libgtest-dev libgmock-dev \
   catch2 libboost-dev libcli11-dev libcpp-httplib-dev libseccomp-dev libsqlite3-dev \
-  libssl-dev nlohmann-json3-dev mypy flake8 shellcheck
+  libpq-dev libmariadb-dev libssl-dev nlohmann-json3-dev mypy flake8 shellcheck
 
 # of_version <program>: prints the command that runs the expected version of the program.
 of_version() {
@@ -121,7 +121,8 @@ tidy_text() {
     checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
   fi
   arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++ -std=c++20
-    -iquote "${1%/*}" -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}")
+    -iquote "${1%/*}" -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
+    -isystem /usr/include/postgresql -isystem /usr/include/mariadb)
   tidy "${arguments[@]}" -DREDIS_LOCK_TLS || return
   if grep -q REDIS_LOCK_TLS "$@"; then tidy "${arguments[@]}"; fi
 }
