@@ -11,11 +11,13 @@ cd "$(dirname "$0")/.."
 # The first stages mostly wait, which leaves the processors free to build the later ones. The tests
 # of clang and gcc run compilers themselves, so they come last, when nothing is left to build. The
 # stage gcc includes the tests of quick.
-all_stages=(valkey pairwise tsan asan clang gcc)
+all_stages=(valkey pairwise databases tsan asan clang gcc)
 # These stages repeat tests of the others in another environment, and run only if they are named.
 longer_stages=(slow valgrind windows systems asio)
 source tests/support/common.sh
 source tests/support/unpack_debian.sh
+# SQLite is the database of the examples. The stage databases runs them with the other two clients.
+sql_client_packages=(libsqlite3-dev libpq-dev libmariadb-dev)
 # The packages that most stages need in addition to test_packages.
 tool_packages=(
   clang libclang-rt-dev lld  # the other compiler, with its sanitizers and linker
@@ -26,7 +28,7 @@ tool_packages=(
   libseccomp-dev  # for the test in a sandbox
   sudo      # for the tests of a job that changes its user
   libcpp-httplib-dev python3-prometheus-client  # for the Prometheus example and its test
-  libsqlite3-dev  # the database of the examples
+  "${sql_client_packages[@]}"
   libcli11-dev nlohmann-json3-dev  # for the program redis-lock
   doxygen   # builds the reference
   gdb       # finds the frames of a lock() that docs/internals/architecture.md lists
@@ -64,14 +66,19 @@ if [[ ${stages[*]} == quick ]]; then
   only_quick=true
 elif [[ ${stages[*]} == systems ]]; then
   needed_packages+=(googletest dpkg-dev)  # to build GoogleTest and hiredis from source
+elif [[ ${stages[*]} == databases ]]; then
+  needed_packages+=("${sql_client_packages[@]}")
 else
   needed_packages+=("${tool_packages[@]}")
+fi
+if [[ " ${stages[*]} " == *" databases "* ]]; then
+  needed_packages+=(postgresql mariadb-server-core)
 fi
 
 # Prints the preset that a stage needs. "systems" is not a CMake preset, but is handled like one.
 preset_of() {
   case $1 in
-    quick | valkey | slow | valgrind | pairwise) echo gcc ;;
+    quick | valkey | slow | valgrind | pairwise | databases) echo gcc ;;
     *) echo "$1" ;;
   esac
 }
@@ -101,6 +108,11 @@ build() {
       cmake --build --preset gcc --target redis_lock_quick_tests
     return
   fi
+  if [[ ${stages[*]} == databases ]]; then
+    cmake --preset gcc -D REDIS_LOCK_ALL_TESTS=OFF &&
+      cmake --build --preset gcc --target redis_lock_databases_test
+    return
+  fi
   case $preset in
     clang | asan) tests/fetch_hiredis_1.sh || return ;;
     asio) unpack_debian build/current_asio forky libasio-dev || return ;;
@@ -111,7 +123,11 @@ build() {
       ;;
   esac
   cmake --preset "$preset" -D REDIS_LOCK_ALL_TESTS=ON || return
-  "${fixed_addresses[@]}" cmake --build --preset "$preset" || return
+  local targets=()
+  if [[ $preset == gcc && " ${stages[*]} " == *" databases "* ]]; then
+    targets=(--target all redis_lock_databases_test)
+  fi
+  "${fixed_addresses[@]}" cmake --build --preset "$preset" "${targets[@]}" || return
   local with_hiredis_1
   case $preset in
     clang) with_hiredis_1=compile/odr ;;
@@ -157,6 +173,7 @@ run_stage() {
   local options=("${in_parts[@]}" -j "$jobs")
   case $stage in
     quick) run=(ctest --preset gcc -L '^quick$' "${options[@]}") ;;
+    databases) run=(ctest --preset gcc -C Databases -L '^databases$' -j "$jobs") ;;
     valgrind) run=(tests/valgrind.sh) ;;
     valkey | slow) run=(tests/matrix.sh "$stage") ;;
     pairwise)
@@ -173,6 +190,9 @@ run_stage() {
   fi
   SECONDS=0
   "${run[@]}" 2>&1 | tee "$log" || status=$?
+  if [[ $stage == databases ]]; then
+    sed -n '/^Database server: /p' "$folder/Testing/Temporary/LastTest.log" | sort -u
+  fi
   if read -r more_passed more_failed < <(test_counts "$log"); then
     # ctest counts a part of a program as one test: add the others that GoogleTest has counted in it.
     more_in_parts=$(awk '/^\[  PASSED  \]/ { sum += $4 - 1 } END { print sum + 0 }' \
