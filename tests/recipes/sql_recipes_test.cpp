@@ -197,6 +197,12 @@ TEST_F(SqlRecipes, LatePriceChangeReportsThatItHasChangedNothing) {
   EXPECT_EQ(query("SELECT price FROM article WHERE id = 1"), "100;");
 }
 
+TEST_F(SqlRecipes, PriceChangeNamesAnArticleWithoutAVersion) {
+  begin(prices());
+  query("UPDATE article SET version = NULL WHERE id = 1");
+  EXPECT_THAT(error_of_a_run(), HasSubstr("article 1 is missing, or has no version"));
+}
+
 TEST_F(SqlRecipes, MissingPriceIsNotCached) {
   for (const auto* const change :
        {"DELETE FROM article WHERE id = 1", "UPDATE article SET price = NULL WHERE id = 1"}) {
@@ -214,7 +220,8 @@ TEST_F(SqlRecipes, UpgradeOfFencingBooksOnlyTheRemainingTransfer) {
       "SELECT balance FROM account WHERE id > 3; SELECT * FROM transfer WHERE id = 8";
   begin(recipe);
   query("UPDATE account SET balance = 130, last = 1, fence = 57 WHERE id = 1");
-  query(statement_on("CHANGELOG.md", "UPDATE transfer SET booked"));
+  query("UPDATE transfer SET booked = 1 WHERE id = 1");
+  EXPECT_THAT(error_of_a_run(), HasSubstr("cannot update account 1"));
   query(statement_on("CHANGELOG.md", "UPDATE account SET fence"));
   EXPECT_TRUE(succeeds());
   EXPECT_EQ(query(balances), "110;100;100;");
