@@ -54,9 +54,9 @@ inline Recipe fencing(const std::string& way) {
       "1 30;2 -20;100;",
       {way, way}};
   recipe.survives_failover = true;
-  recipe.trigger = {
-      "account",
-      "INSERT INTO record SELECT new.last, new.balance - old.balance WHERE new.fence = old.fence"};
+  recipe.trigger = {"account",
+                    "INSERT INTO record SELECT new.last, new.balance - old.balance"
+                    " WHERE new.balance <> old.balance"};
   recipe.other_rows = other_accounts + "SELECT * FROM transfer WHERE id = 8";
   // The counter of another account has reached the token that the first host will get.
   recipe.schema += "UPDATE account SET fence = 1 WHERE id = 9";

@@ -3,6 +3,7 @@
 #include "sql_recipes.hpp"
 
 #include <string>
+#include <vector>
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -28,7 +29,10 @@ TEST_F(SqlRecipes, BillingChargesBothOfTwoOverlappingNights) {
 }
 
 TEST_F(SqlRecipes, FencedLockBooksOnce) {
-  expect_no_damage_but_without({"fence", "strict_stamp"}, fencing("lock"));
+  std::vector<std::string> guards{"fence"};
+  // MariaDB does not count an unchanged row, so it refuses a repeated token even with "<=".
+  if (!is_mariadb(database_.address())) guards.emplace_back("strict_stamp");
+  expect_no_damage_but_without(guards, fencing("lock"));
 }
 
 TEST_F(SqlRecipes, FencedCallOnceBooksOnce) {
@@ -165,7 +169,7 @@ TEST_F(SqlRecipes, InvoiceDoesNotDependOnTheOrderOfColumns) {
   EXPECT_EQ(query("SELECT number FROM invoice WHERE sale = 71"), "2;");
 }
 
-TEST_F(SqlRecipes, InvoiceNamesASaleWhoseRowHasNoNumber) {
+TEST_F(SqlRecipes, InvoiceEndsWithTheDatabasesErrorIfASaleHasNoNumber) {
   begin(invoices());
   query("INSERT INTO invoice(sale) VALUES (72)");
   EXPECT_THAT(error_of_a_run(), HasSubstr("72"));
