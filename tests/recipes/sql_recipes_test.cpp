@@ -88,9 +88,17 @@ TEST_F(SqlRecipes, BillingPaysNothingForAnAccountThatItCannotCharge) {
   }
 }
 
+TEST_F(SqlRecipes, BillingChargesAnAccountThatChangesDuringEachPayment) {
+  auto recipe = billing();
+  recipe.program = "billing_with_rival_in_payment";
+  begin(recipe);
+  EXPECT_TRUE(succeeds());
+  EXPECT_EQ(query(recipe.query), recipe.right);
+}
+
 TEST_F(SqlRecipes, BillingGivesUpOnAnAccountThatKeepsChanging) {
   auto recipe = billing();
-  recipe.program = "billing_with_rival";
+  recipe.program = "billing_with_rival_in_attempt";
   begin(recipe);
   EXPECT_THAT(error_of_a_run(), HasSubstr("account 1 keeps changing"));
   EXPECT_EQ(query(balances + "SELECT sum(amount) FROM payment"), "100;100;100;10;");
