@@ -10,11 +10,6 @@
 namespace redis_lock_test {
 namespace {
 
-/// Waits until /proc shows the process in this state, and returns whether it has.
-[[nodiscard]] bool reaches_state(int pid, const std::string& state) {
-  const auto path = "/proc/" + std::to_string(pid) + "/status";
-  return eventually([&] { return content_of(path).find('(' + state + ')') != std::string::npos; });
-}
 [[nodiscard]] bool gets_stopped(int pid) {
   return eventually([pid] { return is_stopped(pid); });
 }

@@ -22,6 +22,11 @@ namespace redis_lock_test {
   const auto signals = std::stoull(status.substr(pending + field.size()), nullptr, 16);
   return status.find("(stopped)") != status.npos || (signals & (1ULL << (SIGSTOP - 1))) != 0;
 }
+/// Waits until /proc shows the process in this state, and returns whether it has.
+[[nodiscard]] inline bool reaches_state(int pid, const std::string& state) {
+  const auto path = "/proc/" + std::to_string(pid) + "/status";
+  return eventually([&] { return content_of(path).find('(' + state + ')') != std::string::npos; });
+}
 [[nodiscard]] inline int parent_of(int pid) {
   const auto stat = content_of("/proc/" + std::to_string(pid) + "/stat");
   return std::stoi(stat.substr(stat.rfind(") ") + 4));

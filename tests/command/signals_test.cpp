@@ -686,6 +686,17 @@ TEST_F(RunAsInit, EndsItsCommandEvenIfProcBelongsToTheHost) {
   EXPECT_EQ(status_of(with_rest), 77) << "a process is left that cannot be found";
 }
 
+TEST_F(RunAsInit, EndsItsJobAfterAKillByName) {
+  // This /proc shows only the processes of the container. PID 1 ignores their KILL.
+  std::ofstream{file("step")} << R"sh(
+    trap 'touch cleaned; exit' TERM
+    kill -KILL $(grep -lsx redis-lock /proc/[0-9]*/comm | cut -d/ -f3)
+    while :; do sleep 0.01; done)sh";
+  auto init = container("exec $COMMAND run name -- sh -c 'sh step; true'");
+  EXPECT_EQ(init.exit_code(patience), 71) << err();
+  EXPECT_TRUE(std::filesystem::exists(file("cleaned")));
+}
+
 TEST_F(RunAsInit, ReportsWhichSignalEndedItsCommand) {
   auto init = container("exec $COMMAND run name -- sh -c 'kill -KILL $$'");
   EXPECT_EQ(status_of(init), 128 + SIGKILL);
