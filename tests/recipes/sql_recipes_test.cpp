@@ -47,6 +47,13 @@ TEST_F(SqlRecipes, TransfersToOneAccountAreBothBookedOnce) {
   expect_no_damage_but_without({"target_version"}, transfers());
 }
 
+TEST_F(SqlRecipes, TransfersFromOneAccountAreBothBookedOnce) {
+  auto recipe = transfers();
+  recipe.schema += "UPDATE transfer SET source = 1, target = 3 WHERE id = 2";
+  recipe.right = "50;130;120;";
+  expect_no_damage_but_without({"source_version"}, recipe);
+}
+
 TEST_F(SqlRecipes, InvoiceNumbersHaveNoGapsOrRepetitions) {
   expect_no_damage_but_without({}, invoices());
   expect_damage(invoices(""));
@@ -131,6 +138,14 @@ TEST_F(SqlRecipes, FencingBooksAnAmountOfZero) {
   query("UPDATE transfer SET amount = 0 WHERE id = 1");
   EXPECT_TRUE(succeeds());
   EXPECT_EQ(query(balances), "80;100;100;");
+}
+
+TEST_F(SqlRecipes, FencingStopsAtATransferThatItCannotCommit) {
+  auto recipe = fencing("lock");
+  recipe.program = "fencing_with_failed_commit";
+  begin(recipe);
+  EXPECT_THAT(error_of_a_run(), HasSubstr("cannot commit transfer 1"));
+  EXPECT_EQ(query(balances + "SELECT id FROM transfer WHERE booked = 1"), "100;100;100;");
 }
 
 /// A statement that makes a recipe fail, and a part of the expected error.
