@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Follows the steps under "A server with data" in docs/deploying.md on servers that are in use.
+"""Follows the manual's instructions for keeping data, on new servers and on servers in use.
 
-check_persistence.py <deploying.md>
+check_persistence.py <folder of the manual>
 
-After the steps, the server must start again, and must lose no key. If a step fails, the block must
-say so. The block must never change the server's configuration file.
+After the steps under "A server with data", the server must start again, and must lose no key. If a
+step fails, the block must say so. The block must never change the server's configuration file.
 """
 import os
 import re
@@ -20,11 +20,20 @@ from pathlib import Path
 
 KEYS = 100
 PATIENCE = 60  # seconds; only a failing test waits so long
+PAGE_OF_SECTION = {
+    "What each server needs": "deploying.md",
+    "A new server": "deploying.md",
+    "A server with data": "existing-server.md",
+    "If a restart has dropped writes": "existing-server.md",
+}
 
 
 def section(heading: str) -> str:
-    page = Path(sys.argv[1]).read_text(encoding="utf-8")
-    return page.split(f"\n### {heading}\n")[1].split("\n##")[0]
+    page = Path(sys.argv[1], PAGE_OF_SECTION[heading])
+    _, is_found, rest = page.read_text(encoding="utf-8").partition(f"## {heading}\n")
+    if not is_found:
+        raise LookupError(f'{page} has no section "{heading}"')
+    return rest.split("\n##")[0]
 
 
 def block(heading: str, language: str) -> str:
@@ -56,6 +65,11 @@ def states_to_keep_present_data() -> set[str]:
     if re.search(r"four states[^]]*\]\(#a-server-with-data\)", advice):
         return states_to_skip()
     return set(re.findall(r"`(aof_\w+:\w+)`", advice))
+
+
+def states_without_eviction() -> set[str]:
+    """Returns the lines of INFO of which a server must show at least one."""
+    return set(re.findall(r"`(maxmemory\w*:\w+)`", section("What each server needs")))
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
@@ -129,6 +143,9 @@ class Server:
 
     def shows(self, lines: set[str]) -> bool:
         return lines <= set(self.send("INFO", "persistence").split())
+
+    def may_evict(self) -> bool:
+        return states_without_eviction().isdisjoint(self.send("INFO", "memory").split())
 
     def fill_disk(self) -> None:
         """Makes rewrites fail. Unlike file permissions, a limit on file sizes also binds root."""
@@ -230,6 +247,22 @@ class Steps(unittest.TestCase):
         master.start()
         self.assertEqual(master.send("DBSIZE"), "0")
         wait_until(lambda: replica.send("DBSIZE") == "0")
+
+    def test_new_server_keeps_keys_and_lock(self) -> None:
+        cache = "maxmemory 1gb", "maxmemory-policy allkeys-lru"
+        self.assertTrue(Server(self, *cache).may_evict())
+        self.assertFalse(Server(self, "maxmemory-policy allkeys-lru").may_evict())
+
+        server = self.master(*cache, block("A new server", "text"))
+        self.assertFalse(server.may_evict())
+        self.assertTrue(server.shows(states_to_skip()))
+        self.assertEqual(server.send("CONFIG", "GET", "appendfsync"), "appendfsync\nalways")
+        self.assertEqual(server.send("CONFIG", "GET", "save"), "save")
+        server.send("CONFIG", "SET", "maxmemory", "1")
+        self.assertRegex(server.send("SET", "further", "key"), "^OOM")
+        server.crash()
+        server.start()
+        self.expect_data(server)
 
     def test_running_snapshot_postpones_the_rewrite(self) -> None:
         server = self.master()

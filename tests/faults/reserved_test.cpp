@@ -103,8 +103,8 @@ TEST_F(ReservedConnection, TwoConnectionsServeHundredsOfHeldLocks) {
   EXPECT_TRUE(eventually([&] { return client.stats().released == 400; }));
 }
 
-/// The formula of docs/deploying.md: one connection for each operation in flight, and one for each
-/// Client that holds or waits.
+/// The formula of docs/connections.md: one connection for each operation in flight, and one for
+/// each Client that holds or waits.
 TEST_F(ReservedConnection, MakesTheDocumentedFormulaTrue) {
   constexpr int waiters = 3;
   allow_connections(1 + 2 * waiters);

@@ -1,7 +1,8 @@
-// The ACL rights that docs/deploying.md lists are sufficient, and each is necessary. With
+// The ACL rights that docs/acl.md lists are sufficient, and each is necessary. With
 // REDIS_LOCK_TEST_ACL, the other tests here also run with these rights: see CMakeLists.txt.
 
 #include <fstream>
+#include <iterator>
 #include <sstream>
 
 #include "support/integration.hpp"
@@ -13,6 +14,15 @@ namespace {
 
 using redis_lock::Endpoint;
 using ::testing::AnyOf;
+
+/// Returns the text from a heading of the manual to the next one. Throws if the heading is missing.
+std::string section_of(const std::string& page, const std::string& heading) {
+  std::ifstream file{REDIS_LOCK_DOCS "/" + page};
+  const std::string text{std::istreambuf_iterator<char>{file}, {}};
+  const auto begin = text.find("\n## " + heading + '\n');
+  if (begin == std::string::npos) throw std::runtime_error(page + " has no section " + heading);
+  return text.substr(begin, text.find("\n## ", begin + 1) - begin);
+}
 
 class Rights : public ::testing::Test {
  protected:
@@ -101,8 +111,7 @@ class Rights : public ::testing::Test {
 };
 
 TEST_F(Rights, MatchTheDocumentation) {
-  std::ifstream file{REDIS_LOCK_DOCS "/deploying.md"};
-  const std::string text{std::istreambuf_iterator<char>{file}, {}};
+  const auto text = section_of("acl.md", "Minimum ACL");
   const std::string everyone = "reset on >password ";
   EXPECT_THAT(text, HasSubstr(everyone + rights::locks + '\n'));
   EXPECT_THAT(text, HasSubstr(everyone + rights::operators + '\n'));
@@ -114,6 +123,21 @@ TEST_F(Rights, MatchTheDocumentation) {
     EXPECT_THAT(text, HasSubstr(" " + more + '\n'));
   }
   EXPECT_EQ(rights::endpoint, "+select +client|setname");
+}
+
+TEST_F(Rights, OfTheFrontPageWorkAsWritten) {
+  const auto text = section_of("deploying.md", "A user for the locks");
+  const auto begin = text.find("\nACL SETUSER ");
+  ASSERT_NE(begin, std::string::npos);
+  const auto line = text.substr(begin, text.find("\n```", begin) - begin);
+  EXPECT_THAT(line, ::testing::EndsWith(" >password " + rights::locks));
+  std::istringstream words{line};
+  const auto reply = redis.try_send({std::istream_iterator<std::string>{words}, {}});
+  ASSERT_FALSE(reply.is_error()) << reply.text;
+
+  Options options;
+  options.on_error = [](const Error& error) { ADD_FAILURE() << error.what(); };
+  use_locks(Client{"redis://locks:password@" + address_of(server.endpoint())}, options);
 }
 
 TEST_F(Rights, OfLocksAreAllNeeded) {

@@ -22,7 +22,7 @@ mapfile -t pages < <(find "$manual" -name '*.md' -o -name changelog.gz)
 python3 "$here/../docs/check_links.py" "${pages[@]}"
 
 # Links become plain text only if their targets are not installed.
-grep -qF '](../examples/planned_failover.sh)' "$manual/docs/deploying.md" ||
+grep -qF '](../examples/planned_failover.sh)' "$manual/docs/failover.md" ||
   fail "the link to planned_failover.sh is gone"
 if [[ $2 == redis-lock ]]; then
   grep -qF '/man1/redis-lock.1' "$manual/docs/command.md" || fail "the manual page has no link"

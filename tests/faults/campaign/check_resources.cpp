@@ -1,5 +1,5 @@
 // Checks that the connections, descriptors and threads of each worker stay within the bounds of
-// docs/deploying.md ("Connections") and docs/internals/architecture.md ("Threads and mutexes"),
+// docs/connections.md and docs/internals/architecture.md ("Threads and mutexes"),
 // and that they come back down after a fault.
 
 #include <map>

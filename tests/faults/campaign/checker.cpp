@@ -190,7 +190,7 @@ Spans FaultTimes::renewal_failures_of(int process, milliseconds recovery) const 
            !fault.kind->has(FaultKind::limits_connections);
   };
   // A limit of connections stops renewals only if another fault has cost the holder its reserved
-  // connection: see "When connections run out" in docs/deploying.md.
+  // connection: see "When connections run out" in docs/connections.md.
   const auto reconnects = timeline_.spans_where(interrupts, bounds_.settle());
   const auto stops_renewals = [&](const Fault& fault) {
     if (!fault.kind->has(FaultKind::limits_connections)) return interrupts(fault);

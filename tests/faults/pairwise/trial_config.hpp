@@ -77,8 +77,8 @@ struct TrialConfig {
   /// knows only the port 6379, so with transport=tls it cannot reach a server without TLS.
   const std::uint16_t plain_port = has_tls ? 6380 : 6379;
   /// The time that a shared CPU may need to serve each of 1,500 waits once. Zero with fewer waits.
-  /// With TLS, each wait also costs a handshake. The timeouts then become 10 s, as "Connections" in
-  /// docs/deploying.md advises.
+  /// With TLS, each wait also costs a handshake. The timeouts then become 10 s, as
+  /// "Many connections at once" in docs/tls.md advises.
   const milliseconds burst_time = many > 40 ? (has_tls ? 6ms : 2ms) * many : 0ms;
 
   /// Whether the library must hide the trouble, so that no lock is lost and no wait fails. That

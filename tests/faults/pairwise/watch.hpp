@@ -125,7 +125,7 @@ class Call {
 
 /// Returns the shortest lease that the library must be able to keep. It grows with the distance: a
 /// renewal may need five round trips, and a node of a quorum must reply within a tenth of the
-/// lease. It also grows with a burst of waits: see "Connections" in docs/deploying.md.
+/// lease. It also grows with a burst of waits: see docs/connections.md.
 inline milliseconds short_lease() {
   return (place.is_quorum ? 5000ms : 1500ms) + 12 * place.trip + place.burst_time;
 }
