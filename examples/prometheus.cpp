@@ -47,8 +47,7 @@ std::string exposition(const redis_lock::Stats& stats) {
   count("redis_lock_renewed_total", "Leases extended", stats.renewed);
   count("redis_lock_renewals_failed_total", "Renewals that failed", stats.renewals_failed);
   count("redis_lock_lost_total", "Locks lost while they were held", stats.lost);
-  count("redis_lock_abandoned_total", "Locks left to their lease, Redis being away",
-        stats.abandoned);
+  count("redis_lock_abandoned_total", "Locks whose release has failed", stats.abandoned);
   count("redis_lock_reconnects_total", "Connections opened anew", stats.reconnects);
   write("redis_lock_wait_seconds_total", "counter", "Time from call to acquisition, of all",
         seconds(stats.total_wait));

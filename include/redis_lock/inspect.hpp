@@ -39,6 +39,8 @@ struct HeldLock {
 /// masters, including new ones. If slots move during that time, it scans again, up to five times. A
 /// name that the library turned into a hash tag is returned as it was given to the Lock.
 ///
+/// If a server restarts or fails over during the scan, the call can miss locks without an error.
+///
 /// These keys are not listed:
 /// - other keys that are not strings;
 /// - the keys of a SharedLock or Semaphore that this Redis user may not read;

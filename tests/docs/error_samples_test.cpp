@@ -236,6 +236,12 @@ TEST_F(ErrorSamples, RefusingServer) {
   expect_no_permission("run");
   redis.send({"ACL", "SETUSER", "weak", "reset", "on", ">pw", "~other:*", "+@all"});
   expect_no_permission("access");
+  const FakeServer redis_7_0{FakeServer::each_command([](const Command& command) -> std::string {
+    if (command.front() == "SET") return "+OK\r\n";
+    if (command.front() == "PTTL") return ":1000\r\n";
+    return "-ERR The user executing the script can't run this command or subcommand\r\n";
+  })};
+  expect_sample(locking(once_at(redis_7_0), leased_for(10s)), redis_7_0.endpoint());
   redis.command("CONFIG", "SET", "maxmemory", 1);
   expect_sample(locking(once));
   redis.command("CONFIG", "SET", "maxmemory", 0);
