@@ -13,11 +13,12 @@ namespace {
   return content_of("/proc/" + std::to_string(pid) + '/' + base);
 }
 
-/// A job whose script "backup.sh" starts a step. The step survives TERM, and ends at go().
+/// A job whose script "backup.sh" starts a step. The step survives TERM, and ends at go(). It also
+/// survives HUP, which the kernel sends if a terminal closes or a stopped group becomes orphaned.
 class StoppedJob : public SignalledRun {
  protected:
   StoppedJob() {
-    std::ofstream{file("step.sh")} << "trap 'touch heard' TERM; echo $$ > step\n"
+    std::ofstream{file("step.sh")} << "trap 'touch heard' TERM; trap '' HUP; echo $$ > step\n"
                                       "until [ -e go ]; do sleep 0.01; done";
   }
   ~StoppedJob() override { finish_step(); }
@@ -82,8 +83,7 @@ TEST_F(StoppedJob, EndsItsStepIfTheScriptEndsBeforeTheSignalIsRead) {
 }
 
 TEST_F(StoppedJob, EndsItsStepAfterAnUnreadTermOnATerminal) {
-  // Without the trap, the step would end by the HUP that follows the end of redis-lock.
-  auto terminal = on_terminal(job_with("trap '' HUP; trap 'exit 3' TERM"));
+  auto terminal = on_terminal(job_with("trap 'exit 3' TERM"));
   find_processes();
   signal_both(SIGTERM, SIGTERM);
   EXPECT_TRUE(is_terminated_under_the_lock());

@@ -104,6 +104,16 @@ TEST_P(BorrowedContextWithOwnReads, IsRefusedAtEachByteOfAPartlyReadReply) {
   }
 }
 
+TEST_P(BorrowedContextWithOwnReads, IsShutDownWithAReplyThatIsStillOnItsWay) {
+  redisAppendCommand(context.get(), "ECHO sent");
+  EXPECT_EQ(texts_of_replies(0), "");
+  ASSERT_EQ(buffered_reply(), nullptr);
+  const auto attempt = [this] { return Lock{context.get(), name}.try_lock(); };
+  EXPECT_THAT(message_of<Error>(attempt), HasSubstr("is now shut down"));
+  EXPECT_NE(context->err, 0);
+  SetUp();  // TearDown() needs a working connection
+}
+
 INSTANTIATE_TEST_SUITE_P(Resp2, BorrowedContextWithOwnReads, ::testing::Values(2));
 
 #ifdef REDIS_REPLY_PUSH
