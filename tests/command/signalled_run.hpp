@@ -6,16 +6,21 @@
 
 namespace redis_lock_test {
 
+/// Returns the content of a file in /proc/<pid>, or an empty string if the process is gone.
+[[nodiscard]] inline std::string proc_file(int pid, const std::string& base) {
+  return content_of("/proc/" + std::to_string(pid) + '/' + base);
+}
+
 /// Is this process there, and not only waited for?
 [[nodiscard]] inline bool is_alive(int pid) {
-  const auto stat = content_of("/proc/" + std::to_string(pid) + "/stat");
+  const auto stat = proc_file(pid, "stat");
   const auto after_name = stat.rfind(") ");
   return after_name != stat.npos && stat[after_name + 2] != 'Z';
 }
 /// Returns whether the process is stopped, or will be before it runs again. dash starts programs
 /// with vfork(). If its child is stopped before exec(), dash sleeps with SIGSTOP pending.
 [[nodiscard]] inline bool is_stopped(int pid) {
-  const auto status = content_of("/proc/" + std::to_string(pid) + "/status");
+  const auto status = proc_file(pid, "status");
   const std::string field = "ShdPnd:";
   const auto pending = status.find(field);
   if (pending == status.npos) return false;
@@ -24,11 +29,11 @@ namespace redis_lock_test {
 }
 /// Waits until /proc shows the process in this state, and returns whether it has.
 [[nodiscard]] inline bool reaches_state(int pid, const std::string& state) {
-  const auto path = "/proc/" + std::to_string(pid) + "/status";
-  return eventually([&] { return content_of(path).find('(' + state + ')') != std::string::npos; });
+  return eventually(
+      [&] { return proc_file(pid, "status").find('(' + state + ')') != std::string::npos; });
 }
 [[nodiscard]] inline int parent_of(int pid) {
-  const auto stat = content_of("/proc/" + std::to_string(pid) + "/stat");
+  const auto stat = proc_file(pid, "stat");
   return std::stoi(stat.substr(stat.rfind(") ") + 4));
 }
 

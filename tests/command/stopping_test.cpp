@@ -9,10 +9,6 @@
 namespace redis_lock_test {
 namespace {
 
-[[nodiscard]] std::string proc_file(int pid, const std::string& base) {
-  return content_of("/proc/" + std::to_string(pid) + '/' + base);
-}
-
 /// A job whose script "backup.sh" starts a step. The step survives TERM, and ends at go(). It also
 /// survives HUP, which the kernel sends if a terminal closes or a stopped group becomes orphaned.
 class StoppedJob : public SignalledRun {

@@ -127,6 +127,16 @@ class ErrorSamples : public ::testing::Test {
     return said;
   }
 
+  /// Expects a sample for a server that grants the lock, but replies to scripts with `error`.
+  void expect_refused_script(const std::string& error) {
+    const FakeServer refusing{FakeServer::each_command([&](const Command& command) -> std::string {
+      if (command.front() == "SET") return "+OK\r\n";
+      if (command.front() == "PTTL") return ":1000\r\n";
+      return '-' + error + "\r\n";
+    })};
+    expect_sample(locking(once_at(refusing), leased_for(10s)), refusing.endpoint());
+  }
+
   const std::set<std::string> samples =
       samples_by_test().at(::testing::UnitTest::GetInstance()->current_test_info()->name());
   std::set<std::string> unseen = samples;
@@ -236,12 +246,7 @@ TEST_F(ErrorSamples, RefusingServer) {
   expect_no_permission("run");
   redis.send({"ACL", "SETUSER", "weak", "reset", "on", ">pw", "~other:*", "+@all"});
   expect_no_permission("access");
-  const FakeServer redis_7_0{FakeServer::each_command([](const Command& command) -> std::string {
-    if (command.front() == "SET") return "+OK\r\n";
-    if (command.front() == "PTTL") return ":1000\r\n";
-    return "-ERR The user executing the script can't run this command or subcommand\r\n";
-  })};
-  expect_sample(locking(once_at(redis_7_0), leased_for(10s)), redis_7_0.endpoint());
+  expect_refused_script("ERR The user executing the script can't run this command or subcommand");
   redis.command("CONFIG", "SET", "maxmemory", 1);
   expect_sample(locking(once));
   redis.command("CONFIG", "SET", "maxmemory", 0);
@@ -259,12 +264,7 @@ TEST_F(ErrorSamples, RefusingServer) {
 }
 
 TEST_F(ErrorSamples, WrongKindOfServer) {
-  const FakeServer without_lua{FakeServer::each_command([](const Command& command) -> std::string {
-    if (command.front() == "SET") return "+OK\r\n";
-    if (command.front() == "PTTL") return ":1000\r\n";
-    return "-ERR This instance has Lua scripting support disabled\r\n";
-  })};
-  expect_sample(locking(once_at(without_lua), leased_for(10s)), without_lua.endpoint());
+  expect_refused_script("ERR This instance has Lua scripting support disabled");
   const FakeServer speaking_tls{FakeServer::always(std::string("\x15\x03\x01\0\x02\x02\x46", 7))};
   expect_sample(locking(speaking_tls.endpoint()), speaking_tls.endpoint());
   const FakeServer http{[](std::string&) { return "<html>"; }};
