@@ -37,7 +37,7 @@ awk -v folder="$folder" '
   }
   END { if (!count) { print "The pages have no units"; exit 1 } }' "${@:2}"
 # systemd checks that the program exists, but redis-lock need not be installed.
-sed -i 's|=/usr/bin/redis-lock |=/bin/true |' "$folder"/*
+sed -i 's|=/usr/local/bin/redis-lock |=/bin/true |' "$folder"/*
 
 for unit in "$folder"/*; do
   is_valid "$unit" || fail "systemd does not accept ${unit##*/}."
