@@ -38,7 +38,8 @@ END
 has_ended() { ! kill -0 "$1" 2>/dev/null; }
 
 # night <succeeds|fails> <command>...: starts the command on a second host while the first host
-# dumps. Sets $statuses. The hosts' output is in the file "mail".
+# dumps. Sets $statuses, and $lease_ms to the time that a lock of once had left. The hosts' output is
+# in the file "mail".
 night() {
   local first second first_status=0 second_status=0
   redis flushall >/dev/null
@@ -53,6 +54,7 @@ night() {
   until [[ $(redis info clients) == *blocked_clients:1* ]] || (($(wc -l <dumps) > 1)) ||
     has_ended $second; do sleep 0.01; done
   expect "$recipe: dumps at the same time" "$(cat dumps)" locked
+  lease_ms=$(redis pttl "$(redis keys 'lock:once:*')")
   touch go
   wait $first || first_status=$?
   wait $second || second_status=$?
@@ -147,17 +149,26 @@ for variable in container.get("env", []):
 print(*container["command"], sep="\n")')
 mapfile -t entry_point < <(block command.md dockerfile ENTRYPOINT | cut -d' ' -f2- | jq -r '.[]')
 
+# try_nightly <recipe> <array of the job's variables> <command>...: also expects the lease that
+# docs/deploying.md gives scheduled jobs, less a margin for a busy machine.
+try_nightly() {
+  local seconds
+  seconds=$(sed -nE 's/.*--expire ([0-9]+)s.*/\1/p' "$project/docs/deploying.md")
+  try once "$@"
+  ((lease_ms > (${seconds:?} - 10) * 1000)) || expect "$1: lease" "$lease_ms ms" "$seconds s"
+}
+
 cd "$folder"
-try once "README" on_host as_cron "0 3 * * * $readme_line"
-try once "manual page" on_host as_cron "$manual_line"
-try once "docker exec" in_container as_cron "$docker_line"
-try once "record_run.sh" on_host as_cron "$recorded_line"
-try once "systemd" on_host as_systemd "$unit"
-try once "CronJob" in_container env -i "${in_container[@]}" "${cron_job[@]}"
+try_nightly "README" on_host as_cron "0 3 * * * $readme_line"
+try_nightly "manual page" on_host as_cron "$manual_line"
+try_nightly "docker exec" in_container as_cron "$docker_line"
+try_nightly "record_run.sh" on_host as_cron "$recorded_line"
+try_nightly "systemd" on_host as_systemd "$unit"
+try_nightly "CronJob" in_container env -i "${in_container[@]}" "${cron_job[@]}"
 try run "worker.service" on_host as_systemd "$worker_unit"
 try run "entry point" in_container env -i "${in_container[@]}" "${entry_point[@]}"
 try run "wrapper" on_host as_cron "0 3 * * * $folder/deploy"
-try once "cron" on_host as_cron "$crontab"
+try_nightly "cron" on_host as_cron "$crontab"
 
 # Commands by hand reach the server of the recipes, although the shell has another REDIS_URL.
 paste_by_hand() { env -i "${in_container[@]}" /bin/sh -c "$1" 2>&1 </dev/null || true; }

@@ -2,7 +2,7 @@
 # For the tests of the recipes: copies the recipes from the pages into a temporary $folder, which
 # stands in for the folders of a host. Redis is at $REDIS_URL, and the program at $REDIS_LOCK.
 
-project=$(dirname "${BASH_SOURCE[0]}")/../..
+project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 folder=$(mktemp -d)
 trap 'rm -r "$folder"' EXIT
 

@@ -9,17 +9,15 @@ step fails, the block must say so. The block must never change the server's conf
 import os
 import re
 import resource
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 import unittest
-from collections.abc import Callable
 from pathlib import Path
 
+from servers import PATIENCE, reserved_port, wait_until
+
 KEYS = 100
-PATIENCE = 60  # seconds; only a failing test waits so long
 PAGE_OF_SECTION = {
     "What each server needs": "deploying.md",
     "A new server": "deploying.md",
@@ -72,14 +70,6 @@ def states_without_eviction() -> set[str]:
     return set(re.findall(r"`(maxmemory\w*:\w+)`", section("What each server needs")))
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError("the condition did not become true")
-        time.sleep(0.02)
-
-
 class Server:
     """A Redis that has only snapshots, and runs until the end of `test`.
 
@@ -89,13 +79,7 @@ class Server:
     def __init__(self, test: unittest.TestCase, *settings: str, as_admin: bool = False) -> None:
         folder = tempfile.TemporaryDirectory()
         test.addCleanup(folder.cleanup)
-        # A bound socket keeps Linux from assigning the port to a parallel test, also during a
-        # restart. With SO_REUSEADDR, the server can still listen on that port.
-        reservation = socket.socket()
-        test.addCleanup(reservation.close)
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reservation.bind(("127.0.0.1", 0))
-        self.port = str(reservation.getsockname()[1])
+        self.port = test.enterContext(reserved_port())
         self.cli = ["redis-cli", "-h", "127.0.0.1", "-p", self.port]
         self.file = Path(folder.name) / "redis.conf"
         self.configure("bind 127.0.0.1", f"port {self.port}", "save 3600 1", "loglevel warning",

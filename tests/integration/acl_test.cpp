@@ -130,7 +130,7 @@ TEST_F(Rights, OfTheFrontPageWorkAsWritten) {
   const auto begin = text.find("\nACL SETUSER ");
   ASSERT_NE(begin, std::string::npos);
   const auto line = text.substr(begin, text.find("\n```", begin) - begin);
-  EXPECT_THAT(line, ::testing::EndsWith(" >password " + rights::locks));
+  EXPECT_THAT(line, ::testing::EndsWith(" >password " + rights::locks + ' ' + rights::once));
   std::istringstream words{line};
   const auto reply = redis.try_send({std::istream_iterator<std::string>{words}, {}});
   ASSERT_FALSE(reply.is_error()) << reply.text;
