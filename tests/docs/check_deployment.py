@@ -14,7 +14,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from servers import PATIENCE, reserved_port, wait_until
+from servers import PATIENCE, reserve_port, temporary_folder, wait_until
 
 PROJECT = Path(__file__).resolve().parents[2]
 SERVER_PASSWORD = "of-the-servers"
@@ -51,8 +51,8 @@ class Server:
     def __init__(self, test: unittest.TestCase, password: str) -> None:
         self.test = test
         self.password = password
-        self.folder = Path(test.enterContext(tempfile.TemporaryDirectory()))
-        self.port = test.enterContext(reserved_port())
+        self.folder = temporary_folder(test)
+        self.port = reserve_port(test)
 
     def configure(self, *lines: str) -> None:
         with (self.folder / "redis.conf").open("a", encoding="utf-8") as file:
@@ -121,7 +121,10 @@ class Group:
     def sentinels_that_pass_check(self) -> int:
         reply = find("each sentinel replies `([^`]*)`", "deploying.md", "Failovers")
         command = find("each sentinel replies `[^`]*` to `([^`]*)`", "deploying.md", "Failovers")
-        return sum(sentinel.send(command)[:1] == [reply] for sentinel in self.sentinels)
+        flag = find("shows no `([^`]*)`", "deploying.md", "Failovers")
+        listing = find("shows no `[^`]*` in `([^`]*)`", "deploying.md", "Failovers")
+        return sum(sentinel.send(command)[:1] == [reply]
+                   and flag not in "".join(sentinel.send(listing)) for sentinel in self.sentinels)
 
     def await_check(self) -> None:
         wait_until(lambda: self.sentinels_that_pass_check() == len(self.sentinels))
@@ -145,7 +148,7 @@ class NightlyJob:
 
     def __init__(self, test: unittest.TestCase, uri: str) -> None:
         self.test = test
-        self.folder = Path(test.enterContext(tempfile.TemporaryDirectory()))
+        self.folder = temporary_folder(test)
         self.hosts: list[subprocess.Popen[bytes]] = []
         uri_file = re.sub("redis://[^']*", uri, find("REDIS_URL=.*", "command.md", "The URI"))
         (self.folder / "redis-lock.env").write_text(uri_file, encoding="utf-8")
@@ -174,6 +177,15 @@ class NightlyJob:
         return [host.wait(PATIENCE) for host in self.hosts]
 
 
+def await_renewal(master: Server) -> None:
+    times_left = [int(*master.send(f"PTTL {LOCK}"))]
+
+    def has_grown() -> bool:
+        times_left.append(int(*master.send(f"PTTL {LOCK}")))
+        return times_left[-1] > times_left[-2]
+    wait_until(has_grown)
+
+
 class Deployment(unittest.TestCase):
     def test_job_survives_crash_of_master(self) -> None:
         group = Group(self)
@@ -189,23 +201,14 @@ class Deployment(unittest.TestCase):
 
         group.master.crash()
         master = group.await_new_master()
-        (left,) = master.send(f"PTTL {LOCK}")
-        wait_until(lambda: int(*master.send(f"PTTL {LOCK}")) > int(left))  # a renewal
+        await_renewal(master)
         self.assertEqual(master.send(f"GET {LOCK}"), [holder])
         self.assertEqual(job.finish(), [0, 0])
         self.assertEqual(job.runs(), 1)
 
-    def test_check_fails_without_auth_pass(self) -> None:
-        group = Group(self, has_auth_pass=False)
-        # A sentinel that cannot log in reports the master as down after down-after-milliseconds.
-        # With a login, the sentinels would have found each other by then.
-        for sentinel in group.sentinels:
-            wait_until(lambda: "s_down" in "".join(sentinel.send("SENTINEL MASTER mymaster")))
-        self.assertEqual(group.sentinels_that_pass_check(), 0)
-
     def test_job_runs_once_on_cluster(self) -> None:
         server = new_server(self, "Cluster", "cluster-enabled yes", "cluster-announce-ip 127.0.0.1",
-                            f"cluster-port {self.enterContext(reserved_port())}")
+                            f"cluster-port {reserve_port(self)}")
         server.send("CLUSTER ADDSLOTSRANGE 0 16383")
         job = NightlyJob(self, uri_of("cluster", [server]))
         job.start_on_a_host()
@@ -222,6 +225,25 @@ class Deployment(unittest.TestCase):
         server.crash()
         server.start()
         self.assertEqual(server.send(f"GET {LOCK}"), ["holder"])
+
+
+class Diagnosis(unittest.TestCase):
+    """The page's check finds a group that cannot fail over."""
+
+    def test_check_fails_without_auth_pass(self) -> None:
+        group = Group(self, has_auth_pass=False)
+        # A sentinel that cannot log in reports the master as down after down-after-milliseconds.
+        # With a login, the sentinels would have found each other by then.
+        for sentinel in group.sentinels:
+            wait_until(lambda: "s_down" in "".join(sentinel.send("SENTINEL MASTER mymaster")))
+        self.assertEqual(group.sentinels_that_pass_check(), 0)
+
+    def test_check_fails_if_sentinels_cannot_use_a_replica(self) -> None:
+        group = Group(self)
+        group.await_check()
+        group.replicas[0].send("ACL SETUSER default -ping")
+        wait_until(lambda: group.sentinels_that_pass_check() == 0)
+        self.assertTrue(group.replicas_pass_check())
 
 
 class Runbook(unittest.TestCase):

@@ -11,11 +11,10 @@ import re
 import resource
 import subprocess
 import sys
-import tempfile
 import unittest
 from pathlib import Path
 
-from servers import PATIENCE, reserved_port, wait_until
+from servers import PATIENCE, reserve_port, temporary_folder, wait_until
 
 KEYS = 100
 PAGE_OF_SECTION = {
@@ -77,11 +76,9 @@ class Server:
     """
 
     def __init__(self, test: unittest.TestCase, *settings: str, as_admin: bool = False) -> None:
-        folder = tempfile.TemporaryDirectory()
-        test.addCleanup(folder.cleanup)
-        self.port = test.enterContext(reserved_port())
+        self.port = reserve_port(test)
         self.cli = ["redis-cli", "-h", "127.0.0.1", "-p", self.port]
-        self.file = Path(folder.name) / "redis.conf"
+        self.file = temporary_folder(test) / "redis.conf"
         self.configure("bind 127.0.0.1", f"port {self.port}", "save 3600 1", "loglevel warning",
                        "repl-diskless-sync-delay 0", *settings)
         if as_admin:

@@ -1,8 +1,10 @@
 """What the tests of the manual need to start their own servers, and to wait for them."""
-import contextlib
 import socket
+import tempfile
 import time
-from collections.abc import Callable, Iterator
+import unittest
+from collections.abc import Callable
+from pathlib import Path
 
 PATIENCE = 60  # seconds; only a failing test waits so long
 
@@ -15,12 +17,19 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
-@contextlib.contextmanager
-def reserved_port() -> Iterator[str]:
-    """Yields a port of 127.0.0.1 that no parallel test gets, even while its server restarts."""
-    # A bound socket keeps Linux from assigning the port again. With SO_REUSEADDR, the server can
-    # still listen on that port.
-    with socket.socket() as reservation:
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reservation.bind(("127.0.0.1", 0))
-        yield str(reservation.getsockname()[1])
+def temporary_folder(test: unittest.TestCase) -> Path:
+    """Returns a folder that is removed at the end of `test`."""
+    folder = tempfile.TemporaryDirectory()
+    test.addCleanup(folder.cleanup)
+    return Path(folder.name)
+
+
+def reserve_port(test: unittest.TestCase) -> str:
+    """Returns a port of 127.0.0.1 that belongs to `test` until its end."""
+    # A bound socket keeps Linux from assigning the port to a parallel test, also during a restart.
+    # With SO_REUSEADDR, the server can still listen on that port.
+    reservation = socket.socket()
+    test.addCleanup(reservation.close)
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    return str(reservation.getsockname()[1])

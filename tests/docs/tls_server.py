@@ -1,12 +1,11 @@
 """A Redis that accepts only TLS and a password, for the tests of the manual."""
 import contextlib
 import os
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-
-from servers import reserved_port
 
 
 @contextlib.contextmanager
@@ -16,10 +15,15 @@ def tls_server(folder: Path) -> Iterator[str]:
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256",
          "-nodes", "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1",
          "-out", "server.crt", "-keyout", "server.key"], cwd=folder, check=True)
-    with reserved_port() as port:
+    # A bound socket keeps Linux from assigning the port to a parallel test. With SO_REUSEADDR, the
+    # server can still listen on that port.
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        port = reservation.getsockname()[1]
         command = [os.environ.get("REDIS_LOCK_TEST_SERVER", "redis-server"), "--save", "",
                    "--appendonly", "yes", "--appendfsync", "always", "--requirepass", "p/w",
-                   "--bind", "127.0.0.1", "--port", "0", "--tls-port", port,
+                   "--bind", "127.0.0.1", "--port", "0", "--tls-port", str(port),
                    "--tls-cert-file", "server.crt", "--tls-key-file", "server.key",
                    "--tls-auth-clients", "no"]
         with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True) as server:
