@@ -4,7 +4,7 @@
 check_deployment.py <redis-lock> [<test>...]
 
 The servers get a setting, a password or a right only if the page names it. Only Sentinel's times
-are shorter than by default.
+are shorter than by default. CMakeLists.txt must name each class of tests.
 """
 import os
 import re
