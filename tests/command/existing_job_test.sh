@@ -38,8 +38,8 @@ END
 has_ended() { ! kill -0 "$1" 2>/dev/null; }
 
 # night <succeeds|fails> <command>...: starts the command on a second host while the first host
-# dumps. Sets $statuses, and $lease_ms to the time that a lock of once had left. The hosts' output is
-# in the file "mail".
+# dumps. Sets $statuses, and $lease_ms to the time that a lock of once had left. The hosts' output
+# is in the file "mail".
 night() {
   local first second first_status=0 second_status=0
   redis flushall >/dev/null
