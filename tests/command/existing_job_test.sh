@@ -39,7 +39,7 @@ has_ended() { ! kill -0 "$1" 2>/dev/null; }
 
 # night <succeeds|fails> <command>...: starts the command on a second host while the first host
 # dumps. Sets $statuses, and $lease_ms to the time that a lock of once had left. The hosts' output
-# is in the file "mail".
+# is in the file "mail". A failure is reported under the caller's $recipe.
 night() {
   local first second first_status=0 second_status=0
   redis flushall >/dev/null
@@ -170,7 +170,8 @@ try run "entry point" in_container env -i "${in_container[@]}" "${entry_point[@]
 try run "wrapper" on_host as_cron "0 3 * * * $folder/deploy"
 try_nightly "cron" on_host as_cron "$crontab"
 
-# Commands by hand reach the server of the recipes, although the shell has another REDIS_URL.
+# Commands by hand reach the server of the recipes, although the shell has another REDIS_URL. The
+# marker is the one that the recipe for cron has just stored.
 paste_by_hand() { env -i "${in_container[@]}" /bin/sh -c "$1" 2>&1 </dev/null || true; }
 expect "the marker, by hand" "$(paste_by_hand "$on_marker" | sed -n '1p; $p' | xargs)" \
   "name: nightly-report nightly-report may run again"

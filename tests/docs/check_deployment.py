@@ -14,22 +14,22 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from pages import section_of
 from servers import PATIENCE, reserve_port, temporary_folder, wait_until
 
 PROJECT = Path(__file__).resolve().parents[2]
+DOCS = PROJECT / "docs"
 SERVER_PASSWORD = "of-the-servers"
 SENTINEL_PASSWORD = "of-the-sentinels"
 LOCK = "lock:once:nightly-report"
 
 
-def section(page: str, heading: str) -> str:
-    text = (PROJECT / "docs" / page).read_text(encoding="utf-8")
-    return text.split(f"# {heading}\n")[1].split("\n##")[0]
-
-
 def find(pattern: str, page: str, heading: str) -> str:
-    """Returns the first match in a section. A space in `pattern` also matches a line break."""
-    found = re.search(pattern.replace(" ", r"\s+"), section(page, heading))
+    """Returns the first match in a section, or only its group if `pattern` has one.
+
+    A space in `pattern` also matches a line break.
+    """
+    found = re.search(pattern.replace(" ", r"\s+"), section_of(DOCS / page, heading))
     if not found:
         raise LookupError(f'"{heading}" in {page} has nothing that matches {pattern}')
     return found[found.lastindex or 0]
@@ -37,7 +37,7 @@ def find(pattern: str, page: str, heading: str) -> str:
 
 def named_settings(*lines: str) -> list[str]:
     """Returns those of the lines whose setting the page names for a new server."""
-    text = section("deploying.md", "A new server")
+    text = section_of(DOCS / "deploying.md", "A new server")
     return [line for line in lines if f"`{line.split()[0]}`" in text]
 
 

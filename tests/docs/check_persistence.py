@@ -14,6 +14,7 @@ import sys
 import unittest
 from pathlib import Path
 
+from pages import section_of
 from servers import PATIENCE, reserve_port, temporary_folder, wait_until
 
 KEYS = 100
@@ -26,11 +27,7 @@ PAGE_OF_SECTION = {
 
 
 def section(heading: str) -> str:
-    page = Path(sys.argv[1], PAGE_OF_SECTION[heading])
-    _, is_found, rest = page.read_text(encoding="utf-8").partition(f"## {heading}\n")
-    if not is_found:
-        raise LookupError(f'{page} has no section "{heading}"')
-    return rest.split("\n##")[0]
+    return section_of(Path(sys.argv[1], PAGE_OF_SECTION[heading]), heading)
 
 
 def block(heading: str, language: str) -> str:

@@ -14,6 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from pages import section_of
 from tls_server import tls_server
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -27,9 +28,7 @@ def with_uri_replaced(text: str, quoted_uri: str, replacement: str) -> str:
 
 
 def first_block(page: str, heading: str, language: str) -> str:
-    text = (PROJECT / page).read_text(encoding="utf-8")
-    section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return section.split(f"```{language}\n")[1].split("```")[0]
+    return section_of(PROJECT / page, heading).split(f"```{language}\n")[1].split("```")[0]
 
 
 def paste(commands: str, folder: Path, cmake: str, build: str) -> None:
