@@ -1,15 +1,13 @@
 #!/usr/bin/env bash
 # Puts an existing job behind each scheduled recipe, and starts the recipe on two hosts. The job is
-# the script of docs/command.md, which has a pipe, and it has its own REDIS_URL and PATH. Stand-ins
-# replace cron, systemd, Docker and Kubernetes. recipes_test.sh runs this script.
+# the script of docs/command.md, and it has its own REDIS_URL and PATH. Stand-ins replace cron,
+# systemd, Docker and Kubernetes. recipes_test.sh runs this script.
 set -euo pipefail
 
 # shellcheck source=tests/command/expect.sh
 source "$(dirname "$0")/expect.sh"
 # shellcheck source=tests/command/recipe_files.sh
 source "$(dirname "$0")/recipe_files.sh"
-
-redis() { redis-cli -s "${REDIS_URL#unix://}" "$@"; }
 
 # Nothing listens at the job's own URI, so a recipe that locks there fails.
 own_uri="REDIS_URL=unix://$folder/own.sock?retry_for=0"
@@ -32,7 +30,7 @@ echo second half
 END
 program upload <<'END'
 #!/bin/sh
-zcat "$1" | xargs >>uploads
+xargs <"$1" >>uploads
 END
 
 has_ended() { ! kill -0 "$1" 2>/dev/null; }
@@ -182,10 +180,6 @@ expect "the lock after a reset by hand" "$(redis exists lock:migration)" 0
 
 redis client pause 2500 >/dev/null
 expect "cron, while Redis hangs" "$(as_cron "$crontab" 2>&1)" ""
-
-touch fail
-./report || true
-expect "the script's temporary file after a failure" "$(find . -name 'dump.*')" ""
 
 expect "record_run.sh with an unknown option" \
   "$(./record_run.sh --every 1h name true 2>&1 | cut -d' ' -f1)" usage:

@@ -6,6 +6,8 @@ project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 folder=$(mktemp -d)
 trap 'rm -r "$folder"' EXIT
 
+redis() { redis-cli -s "${REDIS_URL#unix://}" "$@"; }
+
 # Copies stdin, with the paths and the URI of this test.
 with_test_paths() {
   sed "s|redis://locks.internal|$REDIS_URL|; s|/etc/redis-lock|$folder/etc/redis-lock|g
