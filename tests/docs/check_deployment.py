@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import unittest
+from itertools import pairwise
 from pathlib import Path
 
 from pages import section_of
@@ -78,6 +79,10 @@ class Server:
                                *command.split()],
                               capture_output=True, text=True, timeout=PATIENCE).stdout.split()
 
+    def values_of(self, field: str, command: str) -> list[str]:
+        """Returns the word after each `field` in the reply."""
+        return [value for name, value in pairwise(self.send(command)) if name == field]
+
 
 def new_server(test: unittest.TestCase, deployment: str, *settings: str,
                password: str = SERVER_PASSWORD) -> Server:
@@ -97,16 +102,18 @@ class Group:
     """A master, two replicas and three sentinels. An empty password means none."""
 
     def __init__(self, test: unittest.TestCase, server_password: str = SERVER_PASSWORD,
-                 sentinel_password: str = SENTINEL_PASSWORD, has_auth_pass: bool = True) -> None:
+                 sentinel_password: str = SENTINEL_PASSWORD, has_auth_pass: bool = True,
+                 down_after_ms: int = 5000, replica_settings: tuple[str, str] = ("", "")) -> None:
         self.master = new_server(test, "Sentinel", password=server_password)
         self.replicas = [new_server(test, "Sentinel", f"replicaof 127.0.0.1 {self.master.port}",
-                                    password=server_password) for _ in range(2)]
+                                    setting, password=server_password)
+                         for setting in replica_settings]
         wait_until(self.replicas_pass_check)
         self.sentinels = [Server(test, sentinel_password) for _ in range(3)]
         for sentinel in self.sentinels:
             sentinel.configure(f'requirepass "{sentinel_password}"',
                                f"sentinel monitor mymaster 127.0.0.1 {self.master.port} 2",
-                               "sentinel down-after-milliseconds mymaster 5000",
+                               f"sentinel down-after-milliseconds mymaster {down_after_ms}",
                                "sentinel failover-timeout mymaster 10000")
             if server_password and has_auth_pass:
                 auth_pass = find("`(sentinel auth-pass [^`]*)`", "deploying.md", "A new server")
@@ -121,10 +128,11 @@ class Group:
     def sentinels_that_pass_check(self) -> int:
         reply = find("each sentinel replies `([^`]*)`", "deploying.md", "Failovers")
         command = find("each sentinel replies `[^`]*` to `([^`]*)`", "deploying.md", "Failovers")
-        flag = find("shows no `([^`]*)`", "deploying.md", "Failovers")
-        listing = find("shows no `[^`]*` in `([^`]*)`", "deploying.md", "Failovers")
+        listing = find("In its `([^`]*)`", "deploying.md", "Failovers")
+        field = find("each replica's `([^`]*)` must be", "deploying.md", "Failovers")
+        values = [find("must be just `([^`]*)`", "deploying.md", "Failovers")] * len(self.replicas)
         return sum(sentinel.send(command)[:1] == [reply]
-                   and flag not in "".join(sentinel.send(listing)) for sentinel in self.sentinels)
+                   and sentinel.values_of(field, listing) == values for sentinel in self.sentinels)
 
     def await_check(self) -> None:
         wait_until(lambda: self.sentinels_that_pass_check() == len(self.sentinels))
@@ -244,6 +252,14 @@ class Diagnosis(unittest.TestCase):
         group.replicas[0].send("ACL SETUSER default -ping")
         wait_until(lambda: group.sentinels_that_pass_check() == 0)
         self.assertTrue(group.replicas_pass_check())
+
+    def test_check_fails_before_an_unreachable_replica_counts_as_down(self) -> None:
+        group = Group(self, down_after_ms=3_600_000,
+                      replica_settings=("", f"replica-announce-port {reserve_port(self)}"))
+        for sentinel in group.sentinels:
+            wait_until(lambda: sentinel.send("SENTINEL CKQUORUM mymaster")[:1] == ["OK"]
+                       and len(sentinel.values_of("flags", "SENTINEL REPLICAS mymaster")) == 2)
+        wait_until(lambda: group.sentinels_that_pass_check() == 0)
 
 
 class Runbook(unittest.TestCase):
