@@ -90,16 +90,19 @@ as_cron() {
   done <<<"$1"
 }
 
-# as_systemd <unit>: runs a unit to which the job has added its variables with Environment=.
+# as_systemd <unit>: runs a unit to which the job has added its variables with Environment=. Like
+# systemd, it uses no shell, and expands a variable inside a word only if the name has braces.
 as_systemd() {
-  local key value credentials variables=("${on_host[@]}")
+  local key value words credentials variables=("${on_host[@]}")
   credentials=$(mktemp -d -p "$folder")
   while IFS='=' read -r key value; do
     case $key in
       LoadCredential) cp "${value#*:}" "$credentials/${value%%:*}" ;;
       EnvironmentFile) variables+=("$(xargs <"$value")") ;; # which overrides Environment=
-      ExecStart) env -i "${variables[@]}" CREDENTIALS_DIRECTORY="$credentials" /bin/sh -c "$value" ||
-        return ;;
+      ExecStart)
+        read -ra words <<<"${value//\$\{CREDENTIALS_DIRECTORY\}/$credentials}"
+        env -i "${variables[@]}" CREDENTIALS_DIRECTORY="$credentials" "${words[@]}" || return
+        ;;
     esac
   done <<<"$1"
 }
@@ -121,6 +124,7 @@ for name in record_run.sh export_locks.sh; do
 done
 
 crontab=$(block command.md text '* * *')
+period_line=$(block command.md sh --every)
 readme_line=$(block ../README.md text 'redis-lock once')
 manual_line=$(grep -F '* * *' "$project/tools/redis-lock/redis-lock.1" | with_test_paths)
 docker_line=$(block command.md text 'docker exec')
@@ -137,7 +141,8 @@ mapfile -t cron_job < <(block command.md yaml 'kind: CronJob' | /usr/bin/python3
 import os, pathlib, sys, yaml
 pod = yaml.safe_load(sys.stdin)["spec"]["jobTemplate"]["spec"]["template"]["spec"]
 (container,) = pod["containers"]
-secrets = [volume["name"] for volume in pod.get("volumes", []) if "secret" in volume]
+secrets = [volume["name"] for volume in pod.get("volumes", [])
+           if "secretName" in volume.get("secret", {})]
 for mount in container.get("volumeMounts", []):
     assert mount["name"] in secrets, mount
     os.mkdir(mount["mountPath"])
@@ -147,19 +152,31 @@ for variable in container.get("env", []):
 print(*container["command"], sep="\n")')
 mapfile -t entry_point < <(block command.md dockerfile ENTRYPOINT | cut -d' ' -f2- | jq -r '.[]')
 
-# try_nightly <recipe> <array of the job's variables> <command>...: also expects the lease that
-# docs/deploying.md gives scheduled jobs, less a margin for a busy machine.
+# The lease and the period that the manual gives a daily job.
+lease_seconds=$(grep -oP -e '--expire \K[0-9]+(?=s)' "$project/docs/deploying.md")
+period_hours=$(grep -oP '[0-9]+(?=h. for a daily job)' "$project/docs/command.md")
+
+# expect_time_left <what> <milliseconds found> <seconds wanted>: allows 10 s for a busy machine.
+expect_time_left() {
+  (($2 > ($3 - 10) * 1000 && $2 <= $3 * 1000)) || expect "$1" "$2 ms" "$3 s"
+}
+
+# try_nightly <recipe> <array of the job's variables> <command>...: also expects that Redis sees the
+# name $job_name, the lease and the period. Hosts with different recipes then share one job.
 try_nightly() {
-  local seconds
-  seconds=$(sed -nE 's/.*--expire ([0-9]+)s.*/\1/p' "$project/docs/deploying.md")
   try once "$@"
-  ((lease_ms > (${seconds:?} - 10) * 1000)) || expect "$1: lease" "$lease_ms ms" "$seconds s"
+  expect "$1: marker" "$(redis keys 'once:*')" "once:$job_name"
+  expect_time_left "$1: period" "$(redis pttl "once:$job_name")" $((period_hours * 3600))
+  expect_time_left "$1: lease" "$lease_ms" "$lease_seconds"
 }
 
 cd "$folder"
+job_name=import # the container has another job
+try_nightly "docker exec" in_container as_cron "$docker_line"
+job_name=nightly-report
+try_nightly "Once in a period" in_container env -i "${in_container[@]}" /bin/sh -c "$period_line"
 try_nightly "README" on_host as_cron "0 3 * * * $readme_line"
 try_nightly "manual page" on_host as_cron "$manual_line"
-try_nightly "docker exec" in_container as_cron "$docker_line"
 try_nightly "record_run.sh" on_host as_cron "$recorded_line"
 try_nightly "systemd" on_host as_systemd "$unit"
 try_nightly "CronJob" in_container env -i "${in_container[@]}" "${cron_job[@]}"

@@ -151,14 +151,23 @@ def uri_of(scheme: str, servers: list[Server]) -> str:
     return re.sub("@[^/?]*", "@" + ",".join(f"127.0.0.1:{each.port}" for each in servers), uri)
 
 
+def for_command(uri: str) -> str:
+    """Returns a URI of the page with the parameters that the page gives the command."""
+    replaced = find("replace the `([^`]*)` of the URIs", "deploying.md", "Failovers")
+    parameters = find("of the URIs below with `([^`]*)`", "deploying.md", "Failovers")
+    return re.sub(f"{replaced}=[^&]*", parameters, uri)
+
+
 class NightlyJob:
     """The crontab line of docs/command.md, with a job that works until finish() is called."""
 
     def __init__(self, test: unittest.TestCase, uri: str) -> None:
         self.test = test
+        self.uri = uri
         self.folder = temporary_folder(test)
         self.hosts: list[subprocess.Popen[bytes]] = []
-        uri_file = re.sub("redis://[^']*", uri, find("REDIS_URL=.*", "command.md", "The URI"))
+        uri_file = re.sub("redis://[^']*", for_command(uri),
+                          find("REDIS_URL=.*", "command.md", "The URI"))
         (self.folder / "redis-lock.env").write_text(uri_file, encoding="utf-8")
         (self.folder / "redis-lock").symlink_to(Path(sys.argv[1]).resolve())
         report = self.folder / "report"
@@ -178,6 +187,11 @@ class NightlyJob:
     def runs(self) -> int:
         runs = self.folder / "runs"
         return runs.read_text().count("\n") if runs.exists() else 0
+
+    def has_marker(self) -> bool:
+        """Reads the marker through the unchanged URI, which the page gives other programs."""
+        show = [self.folder / "redis-lock", "show", "--uri", self.uri, "--once", "nightly-report"]
+        return subprocess.run(show, timeout=PATIENCE).returncode == 0
 
     def finish(self) -> list[int]:
         """Returns the hosts' exit statuses."""
@@ -213,6 +227,7 @@ class Deployment(unittest.TestCase):
         self.assertEqual(master.send(f"GET {LOCK}"), [holder])
         self.assertEqual(job.finish(), [0, 0])
         self.assertEqual(job.runs(), 1)
+        self.assertTrue(job.has_marker())
 
     def test_job_runs_once_on_cluster(self) -> None:
         server = new_server(self, "Cluster", "cluster-enabled yes", "cluster-announce-ip 127.0.0.1",
@@ -223,9 +238,14 @@ class Deployment(unittest.TestCase):
         job.start_on_a_host()
         self.assertEqual(job.finish(), [0, 0])
         self.assertEqual(job.runs(), 1)
+        self.assertTrue(job.has_marker())
         # Some rights are needed only while a slot migrates.
         self.assertEqual(further_rights("Cluster"),
                          find("cluster: each server (.*)", "acl.md", "Minimum ACL"))
+
+    def test_command_has_the_parameters_of_its_own_page(self) -> None:
+        self.assertEqual(for_command(uri_of("sentinel", [])).partition("?")[2],
+                         find(r"REDIS_URL=.*\?(.*)'", "command.md", "The URI"))
 
     def test_lock_survives_restart_in_another_folder(self) -> None:
         server = new_server(self, "Sentinel")
