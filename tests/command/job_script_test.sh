@@ -44,6 +44,7 @@ night() {
   redis flushall >/dev/null
   rm -rf disk
   mkdir disk
+  touch disk/calls
   echo good >disk/backup
   for host in "${@:3}"; do
     env -i -C disk PATH="$folder:/usr/bin:/bin" HOST="$host" FIRST_STATUS="$1" \
@@ -118,6 +119,14 @@ expect_calls "first:job first:alert second:job second:upload" 3 "${with_alert/jo
 with_cleanup=$(code_after "let another host take over" 2)
 expect_calls "first:job first:cleanup" 0 "$with_cleanup"
 expect_calls "first:job first:cleanup second:job second:cleanup" 3 "$with_cleanup"
+
+# The cleanup of a unit's ExecStopPost= also runs after a failure, and after a stop.
+at_exit=$'#!/bin/bash\n'$(code_after "begin a bash script" | sed s/step/cleanup/)
+expect_calls "first:job first:upload first:cleanup" 0 "job && upload" "$at_exit"
+expect_calls "first:job first:cleanup second:job second:upload second:cleanup" 3 "job && upload" \
+  "$at_exit"
+locked_night 0 "kill -TERM \$\$; upload" "$at_exit"
+expect "calls of a script that is stopped" "$(xargs <disk/calls)" "first:cleanup second:cleanup"
 
 header_for_pipes=$(code_after "For a pipe" 1 && code_after "For a pipe" 2)
 expect_calls "first:job" 0 "$pipe" "$header_for_pipes"
