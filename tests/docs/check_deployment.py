@@ -153,8 +153,8 @@ def uri_of(scheme: str, servers: list[Server]) -> str:
 
 def for_command(uri: str) -> str:
     """Returns a URI of the page with the parameters that the page gives the command."""
-    replaced = find("replace the `([^`]*)` of the URIs", "deploying.md", "Failovers")
-    parameters = find("of the URIs below with `([^`]*)`", "deploying.md", "Failovers")
+    replaced = find("in its URI, replace `([^`]*)`", "deploying.md", "Failovers")
+    parameters = find("in its URI, replace `[^`]*` with `([^`]*)`", "deploying.md", "Failovers")
     return re.sub(f"{replaced}=[^&]*", parameters, uri)
 
 
