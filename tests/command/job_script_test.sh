@@ -23,19 +23,19 @@ code_after() {
 
 # These programs record their calls. On the first host, job and step exit with $FIRST_STATUS.
 for name in job step alert cleanup upload; do
-  program $name <<'EOF'
+  program $name <<'END'
 #!/bin/sh
 echo "$HOST:${0##*/}" >>calls
 case $HOST:${0##*/} in first:job | first:step) exit "$FIRST_STATUS" ;; esac
-EOF
+END
 done
 # The output is larger than a pipe's buffer, so a reader that exits early breaks the pipe.
 program visits <<<$'#!/bin/sh\nseq -f /products/item-%g 20000'
-program send <<'EOF'
+program send <<'END'
 #!/bin/sh
 echo "$HOST:send" >>calls
 cat >>sent
-EOF
+END
 
 # night <first host's status> <command> <host>...: runs the command on one host after the other.
 # The hosts share the folder "disk", which begins with a good backup, and also gets their output.
@@ -69,7 +69,7 @@ while read -r line; do
     locked_night $status "$line"
     expect "$line, with status $status of job" "$(effects)" "$original"
   done
-done <<'EOF'
+done <<'END'
 visits | gzip -n >visits.gz && cleanup
 visits | sort | head -20 | send
 visits | sort | head -20 >top && send <top
@@ -79,7 +79,7 @@ echo 'two  words' "$UNSET" | send
 job; cleanup
 job; [ $? -le 24 ] && cleanup
 job >new && mv new backup || alert
-EOF
+END
 
 # expect_calls <calls> <first host's status> <line> [<header of the script>]
 expect_calls() {
@@ -120,13 +120,20 @@ with_cleanup=$(code_after "let another host take over" 2)
 expect_calls "first:job first:cleanup" 0 "$with_cleanup"
 expect_calls "first:job first:cleanup second:job second:cleanup" 3 "$with_cleanup"
 
-# The cleanup of a unit's ExecStopPost= also runs after a failure, and after a stop.
-at_exit=$'#!/bin/bash\n'$(code_after "begin a bash script" | sed s/step/cleanup/)
-expect_calls "first:job first:upload first:cleanup" 0 "job && upload" "$at_exit"
-expect_calls "first:job first:cleanup second:job second:upload second:cleanup" 3 "job && upload" \
-  "$at_exit"
-locked_night 0 "kill -TERM \$\$; upload" "$at_exit"
-expect "calls of a script that is stopped" "$(xargs <disk/calls)" "first:cleanup second:cleanup"
+# The cleanup of a unit's ExecStopPost= also runs after a failure.
+traps=$(code_after "begin the script with" | sed s/step/cleanup/)
+expect_calls "first:job first:upload first:cleanup" 0 "$traps; job && upload"
+expect_calls "first:job first:cleanup second:job second:upload second:cleanup" 3 \
+  "$traps; job && upload"
+# After a stop, the cleanup must wait for the running step, whose input it may delete.
+program stopped_upload <<'END'
+#!/bin/sh
+[ "$HOST" = second ] || kill -TERM $PPID
+sleep 0.2
+upload
+END
+expect_calls "first:upload first:cleanup second:upload second:job second:cleanup" 0 \
+  "$traps; stopped_upload && job"
 
 header_for_pipes=$(code_after "For a pipe" 1 && code_after "For a pipe" 2)
 expect_calls "first:job" 0 "$pipe" "$header_for_pipes"
