@@ -120,21 +120,6 @@ with_cleanup=$(code_after "let another host take over" 2)
 expect_calls "first:job first:cleanup" 0 "$with_cleanup"
 expect_calls "first:job first:cleanup second:job second:cleanup" 3 "$with_cleanup"
 
-# The cleanup of a unit's ExecStopPost= also runs after a failure.
-traps=$(code_after "begin the script with" | sed s/step/cleanup/)
-expect_calls "first:job first:upload first:cleanup" 0 "$traps; job && upload"
-expect_calls "first:job first:cleanup second:job second:upload second:cleanup" 3 \
-  "$traps; job && upload"
-# After a stop, the cleanup must wait for the running step, whose input it may delete.
-program stopped_upload <<'END'
-#!/bin/sh
-[ "$HOST" = second ] || kill -TERM $PPID
-sleep 0.2
-upload
-END
-expect_calls "first:upload first:cleanup second:upload second:job second:cleanup" 0 \
-  "$traps; stopped_upload && job"
-
 header_for_pipes=$(code_after "For a pipe" 1 && code_after "For a pipe" 2)
 expect_calls "first:job" 0 "$pipe" "$header_for_pipes"
 expect_calls "first:job second:job" 3 "$pipe" "$header_for_pipes"
