@@ -9,8 +9,6 @@ source "$(dirname "$0")/expect.sh"
 # shellcheck source=tests/command/recipe_files.sh
 source "$(dirname "$0")/recipe_files.sh"
 
-# Nothing listens at the job's own URI, so a recipe that locks there fails.
-own_uri="REDIS_URL=unix://$folder/own.sock?retry_for=0"
 # Like the PATH of cron, a host's PATH lacks the folder of redis-lock. A container's PATH has it.
 on_host=("$own_uri" "PATH=$folder/own:/usr/bin:/bin")
 in_container=("$own_uri" "PATH=$folder/own:$folder:/usr/bin:/bin")

@@ -47,13 +47,13 @@ night() {
   touch disk/calls
   echo good >disk/backup
   for host in "${@:3}"; do
-    env -i -C disk PATH="$folder:/usr/bin:/bin" HOST="$host" FIRST_STATUS="$1" \
-      REDIS_URL="unix://$folder/own.sock?retry_for=0" /bin/sh -c "$2" </dev/null &>>disk/output ||
-      true
+    env -i -C disk PATH="$folder:/usr/bin:/bin" HOST="$host" FIRST_STATUS="$1" "$own_uri" \
+      /bin/sh -c "$2" </dev/null &>>disk/output || true
   done
 }
 
-# locked_night <first host's status> <line> [<header of the script>]
+# locked_night <first host's status> <line> [<header of the script>]: saves the line in a script,
+# and runs that script under once on both hosts.
 locked_night() {
   printf '%s\n' "${3-$script_header}" "$2" | program report
   night "$1" "$locked_call" first second
@@ -81,7 +81,8 @@ job; [ $? -le 24 ] && cleanup
 job >new && mv new backup || alert
 END
 
-# expect_calls <calls> <first host's status> <line> [<header of the script>]
+# expect_calls <calls> <first host's status> <line> [<header of the script>]: expects that a
+# locked_night makes exactly these calls, each written as <host>:<program>, and prints nothing.
 expect_calls() {
   locked_night "${@:2}"
   expect "calls of $3, with status $2" "$(xargs <disk/calls)" "$1"
@@ -99,7 +100,7 @@ expect_calls "first:step first:upload" 24 "$accepted && upload"
 expect_calls "first:step second:step second:upload" 3 "$accepted && upload"
 expect_calls "first:job second:job second:step" 24 "job && $accepted"
 
-# The second advice translates the "-step" of a unit.
+# The page has two forms of an optional step: one for a command line, and one for a unit's "-step".
 for words in "an optional step" "\`\$\$\`, and"; do
   optional=$(code_after "$words")
   expect_calls "first:upload first:step first:cleanup" 3 "upload && $optional && cleanup"
@@ -123,7 +124,7 @@ expect_calls "first:job first:cleanup second:job second:cleanup" 3 "$with_cleanu
 header_for_pipes=$(code_after "For a pipe" 1 && code_after "For a pipe" 2)
 expect_calls "first:job" 0 "$pipe" "$header_for_pipes"
 expect_calls "first:job second:job" 3 "$pipe" "$header_for_pipes"
-# The page names the price: these lines then fail on every host.
+# Under pipefail, head and a grep without a match fail on every host, as the page warns.
 expect_calls "first:send second:send" 0 "visits 2>/dev/null | head | send" "$header_for_pipes"
 expect_calls "first:send second:send" 0 "visits | grep ERROR | send" "$header_for_pipes"
 

@@ -6,6 +6,10 @@ project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 folder=$(mktemp -d)
 trap 'rm -r "$folder"' EXIT
 
+# Nothing listens at the job's own URI, so a recipe that locks there fails.
+# shellcheck disable=SC2034  # used by the scripts that source this file
+own_uri="REDIS_URL=unix://$folder/own.sock?retry_for=0"
+
 redis() { redis-cli -s "${REDIS_URL#unix://}" "$@"; }
 
 # Copies stdin, with the paths and the URI of this test.

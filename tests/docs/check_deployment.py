@@ -274,6 +274,8 @@ class Diagnosis(unittest.TestCase):
         self.assertTrue(group.replicas_pass_check())
 
     def test_check_fails_before_an_unreachable_replica_counts_as_down(self) -> None:
+        # One replica announces a port at which nothing listens. The sentinels would flag it with
+        # s_down only after an hour, so the check must not depend on that flag.
         group = Group(self, down_after_ms=3_600_000,
                       replica_settings=("", f"replica-announce-port {reserve_port(self)}"))
         for sentinel in group.sentinels:
