@@ -507,7 +507,18 @@ TEST_P(ManyCycles, ThatFailNeedNoMoreMemoryOrConnections) {
 }
 
 TEST_P(ManyCyclesOfAQuorumLock, NeedNoMoreMemoryOrConnections) {
-  expect_no_growth_of("quorum", QuorumLock{clients, "name", {}});
+  // A cycle waits only for a majority, so a node that gets no CPU can fall behind by hundreds of
+  // requests. Pipeline::requests_ then keeps that capacity, which looks like a leak. So wait for
+  // all nodes now and then. The PINGs use the test's own connections, so they do not hide replies
+  // that the lock fails to read.
+  constexpr int cycles_between_pings = 5;
+  QuorumLock lock{clients, "name", {}};
+  int cycles = 0;
+  expect_no_growth("quorum", [&] {
+    lock.lock();
+    lock.unlock();
+    if (++cycles % cycles_between_pings == 0) servers.command("PING");
+  });
 }
 
 TEST(Allocations, PerLockAndUnlockStayWithinTheirLimit) {
