@@ -476,7 +476,9 @@ class ManyCycles : public ::testing::TestWithParam<Role> {
   }
 
   RoleServers servers{GetParam()};
-  const std::vector<Client> clients = servers.clients();
+  // After a timeout, a Client may open another connection, which would count as growth. A busy
+  // machine can stall for longer than the default timeouts of 1 s.
+  const std::vector<Client> clients = servers.clients("command_timeout=20s&connect_timeout=20s");
   const Client& client = clients.front();
 };
 INSTANTIATE_TEST_SUITE_P(, ManyCycles, ::testing::Values(Role::lock), by_role);
@@ -508,11 +510,11 @@ TEST_P(ManyCycles, ThatFailNeedNoMoreMemoryOrConnections) {
 
 TEST_P(ManyCyclesOfAQuorumLock, NeedNoMoreMemoryOrConnections) {
   // A cycle waits only for a majority, so a node that gets no CPU can fall behind by hundreds of
-  // requests. Pipeline::requests_ then keeps that capacity, which looks like a leak. So wait for
-  // all nodes now and then. The PINGs use the test's own connections, so they do not hide replies
-  // that the lock fails to read.
+  // requests. Pipeline::requests_ then keeps that capacity, which looks like a leak. So PING
+  // every node now and then, and wait for the replies. That uses the test's own connections, so it
+  // does not hide replies that the lock fails to read.
   constexpr int cycles_between_pings = 5;
-  QuorumLock lock{clients, "name", {}};
+  QuorumLock lock{clients, "name", renewed_for(200s)};  // a node has a tenth of that to reply
   int cycles = 0;
   expect_no_growth("quorum", [&] {
     lock.lock();
