@@ -509,12 +509,13 @@ TEST_P(ManyCycles, ThatFailNeedNoMoreMemoryOrConnections) {
 }
 
 TEST_P(ManyCyclesOfAQuorumLock, NeedNoMoreMemoryOrConnections) {
+  // A node gets at most a tenth of the lease to reply, so a long lease avoids timeouts in a stall.
+  QuorumLock lock{clients, "name", renewed_for(200s)};
   // A cycle waits only for a majority, so a node that gets no CPU can fall behind by hundreds of
-  // requests. Pipeline::requests_ then keeps that capacity, which looks like a leak. So PING
-  // every node now and then, and wait for the replies. That uses the test's own connections, so it
-  // does not hide replies that the lock fails to read.
+  // requests. Pipeline::requests_ then keeps its enlarged capacity, which looks like a leak. So
+  // PING every node now and then, and wait for the replies. The PINGs use the test's own
+  // connections, so they do not hide replies that the lock fails to read.
   constexpr int cycles_between_pings = 5;
-  QuorumLock lock{clients, "name", renewed_for(200s)};  // a node has a tenth of that to reply
   int cycles = 0;
   expect_no_growth("quorum", [&] {
     lock.lock();
