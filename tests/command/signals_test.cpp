@@ -621,13 +621,17 @@ TEST_F(HiddenProcesses, AreNotSearchedForBeyondTheGrace) {
 }
 
 TEST_F(HiddenProcesses, MayEndTheirOwnChildrenAfterASignal) {
-  std::ofstream{file("job")} << "trap : TERM; sh -c '" + until_signalled() +
-                                    "' & wait $!; touch heard; wait $!";
+  // The trap records TERM. The job's shell polls until go(), because a TERM during `wait`
+  // would replace the child's status with 143.
+  std::ofstream{file("job")} << "trap 'echo TERM >> heard' TERM; sh -c '" + until_signalled() +
+                                    "' & until [ -e go ]; do sleep 0.01; done; wait $!";
   auto child =
       run_job("./hidden-sh job", "until [ -e ready ]; do sleep 0.01; done; kill $job; wait $job");
   ASSERT_TRUE(exists("heard")) << err();
+  std::this_thread::sleep_for(100ms);  // a signal too many has a moment to arrive
   go();
   EXPECT_EQ(child.exit_code(), 0) << "the status of the job's child, which has got no signal";
+  EXPECT_EQ(content_of(file("heard")), "TERM\n");
 }
 
 TEST_F(HiddenProcesses, AreNotLeftPausedByASignalThroughTimeout) {
