@@ -341,7 +341,9 @@ time.sleep(60))";
   EXPECT_EQ(child.exit_code(), 7);
 }
 
-/// A command with a step, `./step`, that counts the signals which it gets until go().
+/// A command with a step, `./step`, that counts the signals which it gets until go(). A wrapper
+/// such as timeout(1) cannot forward a signal that arrives before fork() has returned the step's
+/// pid. The step is therefore ready only once its parent sleeps, and so is past fork().
 class RunningStep : public SignalledRun {
  protected:
   RunningStep() {
@@ -350,8 +352,9 @@ for number in (signal.SIGTERM, signal.SIGINT):
   signal.signal(number, lambda *_: open("heard", "w"))
 count, counted = os.pipe2(os.O_NONBLOCK)
 signal.set_wakeup_fd(counted)
-open("ready", "w")
 signal.alarm(60)
+while ") S " not in open(f"/proc/{os.getppid()}/stat").read(): time.sleep(0.01)
+open("ready", "w")
 while not os.path.exists("go"): time.sleep(0.01)
 os.write(counted, b".")
 open("new", "w").write(str(len(os.read(count, 100)) - 1))
@@ -635,7 +638,10 @@ TEST_F(HiddenProcesses, MayEndTheirOwnChildrenAfterASignal) {
 }
 
 TEST_F(HiddenProcesses, AreNotLeftPausedByASignalThroughTimeout) {
-  std::ofstream{file("job")} << "trap 'exit 3' TERM; " + until_signalled();
+  // If TERM arrives before fork() has returned the job's pid, timeout(1) exits without forwarding
+  // the signal. The job is therefore ready only once timeout(1) sleeps, and so is past fork().
+  std::ofstream{file("job")} << "until grep -q ') S ' /proc/$PPID/stat; do sleep 0.01; done; "
+                             << "trap 'exit 3' TERM; " << until_signalled();
   auto child = run_job("setsid timeout --foreground --kill-after 20 60 ./hidden-sh job",
                        "until [ -e ready ]; do sleep 0.01; done; kill $job; wait $job");
   EXPECT_EQ(child.exit_code(), 3) << err();
