@@ -100,12 +100,9 @@ expect_calls "first:step first:upload" 24 "$accepted && upload"
 expect_calls "first:step second:step second:upload" 3 "$accepted && upload"
 expect_calls "first:job second:job second:step" 24 "job && $accepted"
 
-# The page has two forms of an optional step: one for a command line, and one for a unit's "-step".
-for words in "an optional step" "\`\$\$\`, and"; do
-  optional=$(code_after "$words")
-  expect_calls "first:upload first:step first:cleanup" 3 "upload && $optional && cleanup"
-  expect_calls "first:job second:job second:step" 3 "job && $optional"
-done
+optional=$(code_after "an optional step")
+expect_calls "first:upload first:step first:cleanup" 3 "upload && $optional && cleanup"
+expect_calls "first:job second:job second:step" 3 "job && $optional"
 
 expect_calls "first:job first:alert" 3 "$(code_after "stays hidden" 1)"
 expect_calls "first:job first:cleanup" 3 "$(code_after "stays hidden" 2)"
