@@ -9,7 +9,7 @@
 /// Increases with new features.
 #define REDIS_LOCK_VERSION_MINOR 5
 /// Increases with bug fixes.
-#define REDIS_LOCK_VERSION_PATCH 9
+#define REDIS_LOCK_VERSION_PATCH 10
 
 /// The whole version as one number: major * 10000 + minor * 100 + patch, so 10203 for 1.2.3.
 #define REDIS_LOCK_VERSION \
