@@ -24,12 +24,14 @@ CacheTerms: max_wait when_away refresh_after refresh_before;
 Credentials: username password;
 EndedWait: kind name duration error message;
 Endpoint: host port unix_socket sentinel cluster tls username password database client_name connect_timeout
-    command_timeout retry_for spin max_idle origin credentials key_namespace;
+    command_timeout retry_for spin max_idle origin credentials key_namespace
+    allow_eviction;
 Event: kind name id duration reason error message failing_since;
 HeldLock: name owner time_left kind;
 NodeStatus: address works failing_since error reason;
 Options: expire auto_renewal max_hold min_hold signal_expire deferred_unlock local_handoffs id id_prefix key_prefix
-    signal_prefix fencing fence_prefix replicas on_lost on_error on_event on_wait_ended;
+    signal_prefix fencing fence_prefix replicas on_lost on_error on_event on_wait_ended
+    allow_eviction;
 Replicas: min_acks timeout;
 Reply: kind integer text elements;
 Sentinel: addresses master_name username password;

@@ -16,7 +16,7 @@ std::string repeated(const std::string& text, int times) {
 }
 
 /// As many replies as a first attempt asks for.
-std::string thrice(const std::string& reply) { return repeated(reply, 3); }
+std::string for_each_command(const std::string& reply) { return repeated(reply, 4); }
 
 /// What a peer says to whatever it is asked, and the errors that may be.
 struct Nonsense {
@@ -32,18 +32,18 @@ const std::vector<Nonsense> all_nonsense{
     {"SshBanner", "SSH-2.0-OpenSSH_9.2\r\n"},
     {"BinaryNoise", std::string("\x16\x03\x01\x00\xff\xfe\x80\x7f", 8) + "\r\n"},
     {"Zeros", std::string(64, '\0')},
-    {"IntegersForEverything", thrice(":1\r\n")},
-    {"StatusOfItsOwn", thrice("+PONG\r\n")},
-    {"EmptyStatus", thrice("+\r\n")},
-    {"StringsForEverything", thrice("$2\r\nOK\r\n")},
-    {"EmptyArrays", thrice("*0\r\n")},
-    {"NullsForEverything", thrice("$-1\r\n")},
-    {"NullArrays", thrice("*-1\r\n")},
-    {"UnknownErrors", thrice("-WHATEVER it is\r\n"), {errc::server_error}},
-    {"EmptyErrors", thrice("-\r\n"), {errc::server_error}},
-    {"Resp3", thrice("#t\r\n")},
-    {"Resp3Map", thrice("%1\r\n+key\r\n:1\r\n")},
-    {"NestedArrays", thrice(repeated("*1\r\n", 64) + ":1\r\n")},
+    {"IntegersForEverything", for_each_command(":1\r\n")},
+    {"StatusOfItsOwn", for_each_command("+PONG\r\n")},
+    {"EmptyStatus", for_each_command("+\r\n")},
+    {"StringsForEverything", for_each_command("$2\r\nOK\r\n")},
+    {"EmptyArrays", for_each_command("*0\r\n")},
+    {"NullsForEverything", for_each_command("$-1\r\n")},
+    {"NullArrays", for_each_command("*-1\r\n")},
+    {"UnknownErrors", for_each_command("-WHATEVER it is\r\n"), {errc::server_error}},
+    {"EmptyErrors", for_each_command("-\r\n"), {errc::server_error}},
+    {"Resp3", for_each_command("#t\r\n")},
+    {"Resp3Map", for_each_command("%1\r\n+key\r\n:1\r\n")},
+    {"NestedArrays", for_each_command(repeated("*1\r\n", 64) + ":1\r\n")},
     {"HugeString", "$9223372036854775807\r\nabc", {errc::protocol_error, errc::timed_out}},
     {"StringOf4GiB", "$4294967290\r\nabc", {errc::protocol_error, errc::timed_out}},
     {"HugerString", "$99999999999999999999999\r\nabc"},

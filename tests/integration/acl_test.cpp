@@ -80,6 +80,13 @@ class Rights : public ::testing::Test {
     EXPECT_EQ(first_error(others + ' ' + rights, use), "");
     std::istringstream words{rights};
     for (std::string right; words >> right;) {
+      if (right == "+info") {  // it is needed only to recognize a server that evicts keys
+        redis.say("CONFIG SET maxmemory 1gb");
+        redis.say("CONFIG SET maxmemory-policy volatile-lru");
+        EXPECT_THAT(first_error(others + ' ' + rights, use), HasSubstr("allow_eviction"));
+        redis.say("CONFIG SET maxmemory 0");
+        continue;
+      }
       // On a busy machine, a short wait can end before its BLPOP is sent, so `use` is repeated. If
       // the right is superfluous, no repetition meets an error.
       std::string error;

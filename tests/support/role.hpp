@@ -143,10 +143,13 @@ class LockActor {
     return result;
   }
   void run() {
+    // A task owns its exception, and lives until the next one arrives. ThreadSanitizer would
+    // otherwise see a race between its destruction and the caller that reads the exception's text.
+    std::packaged_task<bool()> task;
     while (!stops_) {
       std::unique_lock guard{mutex_};
       changed_.wait(guard, [this] { return !tasks_.empty(); });
-      auto task = std::move(tasks_.front());
+      task = std::move(tasks_.front());
       tasks_.pop_front();
       guard.unlock();
       task();

@@ -106,6 +106,12 @@ TEST(Uri, HasANamespaceInEveryScheme) {
     EXPECT_EQ(Endpoint::parse(uri + "?namespace=shop:a%2Fb").key_namespace, "shop:a/b") << uri;
 }
 
+TEST(Uri, AllowsEvictionOnlyByTheWordTrue) {
+  EXPECT_TRUE(Endpoint::parse("unix:///s?allow_eviction=true").allow_eviction);
+  EXPECT_FALSE(Endpoint::parse("redis://h?allow_eviction=false").allow_eviction);
+  EXPECT_THROW((void)Endpoint::parse("redis://h?allow_eviction=yes"), std::invalid_argument);
+}
+
 TEST(Uri, AsksForTlsByItsScheme) {
   expect_parsed(
       {{"rediss://ann:s3cr3t@h:6380/7", "host=h port=6380 user=ann password=s3cr3t db=7 tls "},

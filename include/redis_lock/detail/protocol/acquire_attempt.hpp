@@ -15,6 +15,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/eviction.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
 #include <redis_lock/options.hpp>
@@ -73,7 +74,7 @@ enum class BlpopResult { signalled, timed_out, unblocked, migrating, refused_fra
 /// One attempt to acquire a lock on one server, optionally after a wait for its release. Builds the
 /// following commands for one write, and parses their replies:
 ///
-///   [releases]  [probe]  [GET]  [BLPOP signal]  SET NX PX  PTTL lock  [GET]  [scripting check]
+///   [INFO] [releases] [probe] [GET] [BLPOP signal] SET NX PX, PTTL lock [GET] [scripting check]
 ///
 /// When the BLPOP ends, the server runs the remaining commands before it reads the next commands of
 /// other clients. A script replaces SET if the lock uses fencing, or if the caller also waits for a
@@ -111,13 +112,15 @@ struct AcquireAttempt {
   /// If true, a harmless script call follows the SET, to check that the server runs scripts.
   /// Without scripts, the lock could never be released.
   bool checks_script_support = false;
+  /// If true, the first command is the INFO that shows whether the server evicts keys.
+  bool checks_eviction = false;
   /// The id of an earlier attempt whose reply was lost, which is released first. Empty if none is.
   std::string_view abandoned_id{};
   /// The release of the caller's previous acquisition, to be resent before this attempt. It was
   /// already sent on another connection, but has no reply yet.
   std::optional<ScriptCall> release_to_resend{};
-  /// The indexes of the replies to `release_to_resend`, and to the SET or the script that replaces
-  /// it.
+  /// The indexes of the replies to `release_to_resend`, and to the SET or the command that
+  /// replaces it.
   std::size_t release_reply_index = 0, acquire_reply_index = 0;
   /// True if this writer has closed the writer gate, and waits for the readers to release.
   bool holds_writer_gate = false;
@@ -151,7 +154,9 @@ struct AcquireAttempt {
   /// Appends the attempt's commands, and records the indexes of their replies. `expire` is the
   /// lease in milliseconds, or empty for a lease without expiry.
   void add_commands_to(Commands& commands, std::string_view expire) {
+    if (checks_eviction) add_eviction_check(commands);
     if (only_reads_ttl()) {
+      acquire_reply_index = commands.size();
       commands.add({"PTTL", keys.lock});
       return;
     }

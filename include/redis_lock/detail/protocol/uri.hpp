@@ -316,7 +316,8 @@ class UriParser {
                                {"max_idle"},
                                {"client_name", &endpoint.client_name},
                                {"db"},
-                               {"namespace"}};
+                               {"namespace"},
+                               {"allow_eviction"}};
     if (auto& sentinel = endpoint.sentinel) {
       all.insert(all.end(), {{"sentinel_username", &sentinel->username},
                              {"sentinel_password", &sentinel->password}});
@@ -425,8 +426,8 @@ class UriParser {
     } else if (name == "db") {
       endpoint_.database = parse_number<int>(value, name);
     } else {
-      if (value != "true" && value != "false") fail("insecure must be true or false");
-      endpoint_.tls->insecure = value == "true";
+      if (value != "true" && value != "false") fail(name + " must be true or false");
+      (name == "insecure" ? endpoint_.tls->insecure : endpoint_.allow_eviction) = value == "true";
     }
   }
 

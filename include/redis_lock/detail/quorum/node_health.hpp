@@ -16,6 +16,7 @@
 #include <redis_lock/detail/net/pipeline.hpp>
 #include <redis_lock/detail/net/round_trips.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
+#include <redis_lock/detail/protocol/eviction.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/reply.hpp>
 
@@ -23,7 +24,7 @@ namespace redis_lock::detail {
 
 /// The kinds of request that a QuorumLock sends to a node. They are tracked separately, because the
 /// ACL of the Redis user may allow one kind and refuse another.
-enum class RequestKind : unsigned char { connect, vote, wait, query_holder, extend, release };
+enum class RequestKind : unsigned char { connect, vote, wait, query_holder, extend, release, info };
 
 /// Returns whether `reply` is an error that refuses the request. NOSCRIPT, UNBLOCKED and the
 /// rejection of a fractional timeout are normal parts of the protocol, and do not count.
@@ -108,13 +109,16 @@ class NodeHealth final : public ReplyObserver {
 
   /// Records that the node is reachable, which any reply shows. A release, or a request whose label
   /// is a RequestKind, also counts as failed if any of its replies is a refusal, and as working if
-  /// none is.
+  /// none is. INFO fails only if it shows that the node evicts keys.
   void on_reply(SentRequest& request, const Reply& reply, bool is_last) override {
     record_success(RequestKind::connect);
     if (!request.label && !request.release) return;
     const auto kind =
         request.label ? static_cast<RequestKind>(*request.label) : RequestKind::release;
-    if (is_refusal(reply)) {
+    if (kind == RequestKind::info) {
+      const auto refusal = eviction_refusal_of(reply);
+      refusal ? record_failure(kind, *refusal) : record_success(kind);
+    } else if (is_refusal(reply)) {
       request.was_refused = true;
       record_failure(kind, failure_of(reply));
     } else if (is_last && !request.was_refused) {
@@ -125,10 +129,10 @@ class NodeHealth final : public ReplyObserver {
   RoundTrips round_trips;
 
  private:
-  static constexpr std::size_t request_kind_count = 6;
+  static constexpr std::size_t request_kind_count = 7;
   static constexpr std::array<const char*, request_kind_count> message_prefixes{
-      "connecting: ", "asking for a lock: ", "waiting: ", "asking for the holder: ",
-      "extending: ",  "releasing: "};
+      "connecting: ", "asking for a lock: ", "waiting: ",          "asking for the holder: ",
+      "extending: ",  "releasing: ",         "asking for a lock: "};
 
   /// Returns the position of this kind of request in `failures_` and in `message_prefixes`.
   [[nodiscard]] static constexpr std::size_t index_of(RequestKind request) noexcept {

@@ -1,0 +1,52 @@
+#pragma once
+
+// The check that a server does not evict keys. Such a server can delete the key of a held lock, and
+// then grants the lock to a second holder. The first attempt on each connection carries the check.
+
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/text.hpp>
+#include <redis_lock/error.hpp>
+#include <redis_lock/reply.hpp>
+
+namespace redis_lock::detail {
+
+/// Appends the command whose reply eviction_refusal_of() reads.
+inline void add_eviction_check(Commands& commands) { commands.add({"INFO", "memory"}); }
+
+/// Returns the value of the field `name` in a reply to INFO, or an empty text if it has none.
+[[nodiscard]] inline std::string_view info_field(const Reply& info, const std::string& name) {
+  const auto label = '\n' + name + ':';
+  const auto at = info.text.find(label);
+  if (at == std::string::npos) return {};
+  const auto rest = std::string_view{info.text}.substr(at + label.size());
+  return rest.substr(0, rest.find_first_of("\r\n"));
+}
+
+/// Returns a final Failure if `info` shows a memory limit and a policy that evicts keys. Returns
+/// nothing for any other reply, because many proxies and ACLs refuse INFO or shorten its reply.
+[[nodiscard]] inline std::optional<Failure> eviction_refusal_of(const Reply& info) {
+  const auto limit = info_field(info, "maxmemory");
+  const auto policy = info_field(info, "maxmemory_policy");
+  if (limit.empty() || limit == "0" || policy.empty() || policy == "noeviction")
+    return std::nullopt;
+  return Failure{errc::server_error,
+                 "the server can evict a held lock, because its maxmemory-policy is " +
+                     visible_text(policy, 64) +
+                     " (use a server with noeviction, or accept two holders with "
+                     "allow_eviction=true in the URI or in Options)"};
+}
+
+/// Returns `failure`, which has ended an attempt that carried the check. If the connection was
+/// closed, adds advice, because some proxies hang up on a command that they do not support.
+[[nodiscard]] inline Failure with_advice_on_info(const Failure& failure) {
+  if (failure.code() != errc::connection_failed || !failure.is_transient()) return failure;
+  return failure.with_message(std::string{failure.what()} +
+                              " (if a proxy hangs up on INFO, set allow_eviction=true)");
+}
+
+}  // namespace redis_lock::detail
