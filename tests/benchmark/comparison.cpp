@@ -53,7 +53,8 @@ Candidate borrowed(const Endpoint& endpoint) {
   };
   struct BorrowingLock : Connected, redis_lock::Lock {
     explicit BorrowingLock(const Endpoint& server)
-        : Connected{redis_lock_test::connect_hiredis(server)}, Lock{context.get(), "borrowed"} {}
+        : Connected{redis_lock_test::connect_hiredis(server)},
+          Lock{context.get(), "borrowed", 30s} {}
   };
   return {"borrowed", [=] { return make_any<BorrowingLock>(endpoint); }};
 }

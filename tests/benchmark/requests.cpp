@@ -45,7 +45,7 @@ std::vector<Candidate> candidates_for(const Endpoint& endpoint) {
   };
   const std::shared_ptr<redisContext> context = redis_lock_test::connect_hiredis(endpoint);
   const auto borrowed_request = [context](const std::string& name) {
-    return try_cycle(Lock{context.get(), name});
+    return try_cycle(Lock{context.get(), name, 30s});
   };
   std::vector<Candidate> all{
       {"floor", raw_request}, {"redis_lock", client_request}, {"borrowed", borrowed_request}};

@@ -63,7 +63,7 @@ struct NewContext {
   redis_lock::Endpoint server = redis_lock::Endpoint::parse(test_uri());
 };
 struct BorrowingLockOfAll : OfAll<redis_lock::Lock> {
-  BorrowingLockOfAll() : OfAll(NewContext{}) {}
+  BorrowingLockOfAll() : OfAll(NewContext{}, 30s) {}
 };
 struct BorrowingLockOfEachThread : OfEachThread<redis_lock::Lock, NewContext> {
   BorrowingLockOfEachThread() : OfEachThread(NewContext{}) {}

@@ -55,9 +55,14 @@ struct OfEachThread {
     for (auto& [thread, lock] : locks) {
       if (thread == std::this_thread::get_id()) return *lock;
     }
-    locks.emplace_back(std::this_thread::get_id(),
-                       std::make_unique<Type>(nodes, name, arguments...));
-    return *locks.back().second;
+    return *locks.emplace_back(std::this_thread::get_id(), make_lock()).second;
+  }
+  [[nodiscard]] std::unique_ptr<Type> make_lock() const {
+    if constexpr (std::is_convertible_v<Nodes, redisContext*>) {
+      return std::make_unique<Type>(nodes, name, 30s);
+    } else {
+      return std::make_unique<Type>(nodes, name, arguments...);
+    }
   }
 };
 /// One mutex that all threads share.

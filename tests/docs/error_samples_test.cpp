@@ -308,7 +308,7 @@ TEST_F(ErrorSamples, MistakeInACall) {
   expect_sample(message_of([&] { return idle.fencing_token(); }));
   const auto context = connect_hiredis(server.endpoint());
   freeReplyObject(redisCommand(context.get(), "MULTI"));
-  expect_sample(message_of([&] { Lock{context.get(), name}.lock(); }));
+  expect_sample(message_of([&] { Lock{context.get(), name, 30s}.lock(); }));
   Lock endless{client, name, leased_for(no_expiry)};
   endless.lock();
   expect_sample(message_of([&] { endless.extend(); }));

@@ -55,7 +55,7 @@ TEST_F(PausedProcess, KeepsItsBorrowedConnection) {
   for (const auto* const command : {"ECHO", "SET"}) {
     expect_success_across_pause(command, [&] {
       const auto context = borrow();
-      return Lock{context.get(), "job"}.try_lock() && context->err == 0;
+      return Lock{context.get(), "job", 30s}.try_lock() && context->err == 0;
     });
   }
 }

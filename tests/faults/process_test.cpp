@@ -109,8 +109,8 @@ TEST_F(Sigpipe, IsNeverRaisedByACrashedServer) {
       const Client client{server.uri("retry_for=0")};
       const auto one = connect_hiredis(server.endpoint()), two = connect_hiredis(server.endpoint());
       std::optional<Lock> lock, other;
-      is_borrowed ? lock.emplace(one.get(), name) : lock.emplace(client, name);
-      is_borrowed ? other.emplace(two.get(), "other") : other.emplace(client, "other");
+      is_borrowed ? lock.emplace(one.get(), name, 30s) : lock.emplace(client, name);
+      is_borrowed ? other.emplace(two.get(), "other", 30s) : other.emplace(client, "other");
       return use_after_death(*lock, *other);
     }};
     EXPECT_EQ(end_of(child), exit_with(0));

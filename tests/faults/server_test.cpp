@@ -244,8 +244,8 @@ TEST(NewBorrowedLock, DoesNotRepeatTheCheckForScripts) {
     for (int i = 0; i < 10; ++i) {
       for (const auto& proxy : addresses) {
         const auto context = connect_hiredis(proxy.endpoint());
-        Lock{context.get(), std::to_string(i)}.lock();
-        EXPECT_FALSE((Lock{context.get(), "held"}.try_lock()));
+        Lock{context.get(), std::to_string(i), 30s}.lock();
+        EXPECT_FALSE((Lock{context.get(), "held", 30s}.try_lock()));
       }
     }
   });
@@ -257,7 +257,7 @@ TEST(ReusedBorrowedLock, DoesNotRepeatTheCheckForScriptsInANewThread) {
   const RedisServer server;
   const Proxy proxy{server.endpoint()};
   const auto context = connect_hiredis(proxy.endpoint());
-  Lock lock{context.get(), "job"};
+  Lock lock{context.get(), "job", 30s};
   for (int i = 0; i < 3; ++i) in_threads(1, [&](int) { const std::lock_guard guard{lock}; });
   EXPECT_EQ(proxy.seen("EVALSHA"), 4) << "one check, and three releases";
 }
@@ -266,7 +266,7 @@ TEST(NewBorrowedLock, ChecksForScriptsAtAnotherAddressAndAfterAnError) {
   const RedisServer usual, without_eval{any_transport, {"--rename-command", "EVAL", ""}};
   Proxy proxy{usual.endpoint()};
   const auto error_at = [](const redis_lock::Endpoint& address, const char* name) {
-    return error_of([&] { Lock{connect_hiredis(address).get(), name}.lock(); });
+    return error_of([&] { Lock{connect_hiredis(address).get(), name, 30s}.lock(); });
   };
   in_threads(1, [&](int) {  // a thread that knows no server yet
     EXPECT_FALSE(error_at(proxy.endpoint(), "job"));
@@ -289,7 +289,7 @@ TEST(NewBorrowedLock, UsesFractionalTimeoutsAfterAnUpgradeOfTheServer) {
   for (const bool is_old : {true, false}) {
     proxy.reject_fractional_timeouts(is_old);
     proxy.forget_commands();
-    EXPECT_FALSE((Lock{context.get(), "held"}.try_lock_for(700ms)));
+    EXPECT_FALSE((Lock{context.get(), "held", 30s}.try_lock_for(700ms)));
     EXPECT_THAT(proxy.commands(), ::testing::Contains(::testing::Truly(is_fractional)));
   }
 }

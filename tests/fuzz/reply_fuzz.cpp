@@ -176,7 +176,7 @@ void ask(ScriptedServer& server, std::string_view) {
 void use_borrowed_lock(ScriptedServer& server, std::string_view) {
   const auto context = context_of(server);
   {
-    Lock lock{context.get(), "n"};
+    Lock lock{context.get(), "n", std::chrono::seconds{30}};
     attempt([&] {
       const bool acquired = lock.try_lock();
       check(acquired == lock.owns_lock(), "what is acquired is owned");

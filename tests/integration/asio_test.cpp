@@ -174,7 +174,7 @@ TEST_F(AsioLock, RefusesBadInputByName) {
   EXPECT_THAT(message_of([&] { return async_lock(*lock, Function{}), 0; }),
               ::testing::HasSubstr("token must not be null"));
   const auto connection = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
-  Lock borrowed{connection.get(), name};
+  Lock borrowed{connection.get(), name, 30s};
   async_lock(borrowed, handler());
   EXPECT_THAT(message_of([this] { return context.run(); }),
               ::testing::HasSubstr("lock must not be over a borrowed connection"));

@@ -49,7 +49,7 @@ class BorrowedContextWithOwnReads : public OnRedis, public ::testing::WithParamI
     ASSERT_EQ(redisReaderFeed(context->reader, bytes.data(), bytes.size()), REDIS_OK);
   }
   void expect_refusal() {
-    const auto attempt = [this] { return Lock{context.get(), name}.try_lock(); };
+    const auto attempt = [this] { return Lock{context.get(), name, 30s}.try_lock(); };
     EXPECT_THAT(message_of<Error>(attempt), HasSubstr("has unread replies"));
     EXPECT_FALSE(redis.exists(key));
   }
@@ -60,7 +60,7 @@ class BorrowedContextWithOwnReads : public OnRedis, public ::testing::WithParamI
 };
 
 TEST_P(BorrowedContextWithOwnReads, IsAcceptedOnceAllRepliesAreRead) {
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   ASSERT_TRUE(lock.try_lock());
   read_pipeline();
   EXPECT_EQ(lock.guarded_eval("return {1, {2, 3}}").elements.size(), 2U);
@@ -108,7 +108,7 @@ TEST_P(BorrowedContextWithOwnReads, IsShutDownWithAReplyThatIsStillOnItsWay) {
   redisAppendCommand(context.get(), "ECHO sent");
   EXPECT_EQ(texts_of_replies(0), "");
   ASSERT_EQ(buffered_reply(), nullptr);
-  const auto attempt = [this] { return Lock{context.get(), name}.try_lock(); };
+  const auto attempt = [this] { return Lock{context.get(), name, 30s}.try_lock(); };
   EXPECT_THAT(message_of<Error>(attempt), HasSubstr("is now shut down"));
   EXPECT_NE(context->err, 0);
   SetUp();  // TearDown() needs a working connection
@@ -127,7 +127,7 @@ TEST_P(BorrowedContextWithOwnReads, IsAcceptedWithAnUnreadPushMessage) {
     freeReplyObject(message);
   });
   receive(">1\r\n:7\r\n");
-  EXPECT_TRUE((Lock{context.get(), name}.try_lock()));
+  EXPECT_TRUE((Lock{context.get(), name, 30s}.try_lock()));
   EXPECT_EQ(messages, 1);
 }
 #endif

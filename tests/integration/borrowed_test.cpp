@@ -32,13 +32,25 @@ class BorrowedContext : public OnRedis {
 
 TEST_F(BorrowedContext, MustBeABlockingOne) {
   context->flags &= ~REDIS_BLOCK;
-  EXPECT_THROW(Lock(context.get(), name), std::invalid_argument);
+  EXPECT_THROW(Lock(context.get(), name, 30s), std::invalid_argument);
   context->flags |= REDIS_BLOCK;
+}
+
+TEST_F(BorrowedContext, HasTheLeaseThatItsConstructorNames) {
+  static_assert(!std::is_constructible_v<Lock, redisContext*, std::string>);
+  EXPECT_THROW(Lock(context.get(), name, 0s), std::invalid_argument);
+  Lock timed{context.get(), name, 5min}, endless{context.get(), name, redis_lock::no_expiry};
+  {
+    const std::lock_guard guard{timed};
+    EXPECT_THAT(redis.integer("PTTL", key), AllOf(Gt(240'000), Le(300'000)));
+  }
+  const std::lock_guard guard{endless};
+  EXPECT_EQ(redis.integer("PTTL", key), -1);
 }
 
 TEST_F(BorrowedContext, LocksAndUnlocks) {
   {
-    Lock lock{context.get(), name};
+    Lock lock{context.get(), name, 30s};
     lock.lock();
     EXPECT_TRUE(lock.owns_lock());
     EXPECT_EQ(redis.string("GET", key), lock.id());
@@ -56,7 +68,7 @@ TEST_F(BorrowedContext, LocksAndUnlocks) {
 
 TEST_F(BorrowedContext, WorksForItsOwnerAfterAnArrayThatTookSeveralReads) {
   const auto* const functions = context->reader->fn;
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   const std::lock_guard guard{lock};
   const auto all = lock.guarded_eval("local all = {} for i = 1, 9000 do all[i] = i end return all");
   EXPECT_EQ(all.elements.size(), 9000U);
@@ -66,7 +78,7 @@ TEST_F(BorrowedContext, WorksForItsOwnerAfterAnArrayThatTookSeveralReads) {
 TEST_F(BorrowedContext, WorksForItsOwnerAfterAWait) {
   held_by_somebody();
   auto release = in_background([&] { return are_waiting(1) && released_by("somebody") == 0; });
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   lock.lock();
   EXPECT_TRUE(release.get());
 }
@@ -104,11 +116,11 @@ TEST(RepeatedBorrowedWait, BeginsWithALongBlpopOnlyAfterAFailedWaitOfItsThread) 
   }};
   const auto context = connect_hiredis(redis_lock::Endpoint::parse(server.uri()));
   const auto begins_long = [&](const char* name) {
-    Lock{context.get(), name}.lock();
+    Lock{context.get(), name, 30s}.lock();
     return has_claimed.load();
   };
   for (const auto* const name : {"a", "b"}) {
-    Lock lock{context.get(), name};
+    Lock lock{context.get(), name, 30s};
     EXPECT_FALSE(lock.try_lock_for(1s));
     EXPECT_FALSE(lock.try_lock());
   }
@@ -172,7 +184,7 @@ TEST_F(BorrowedContext, HandsPushMessagesToItsOwner) {
     ++*static_cast<int*>(count);
     freeReplyObject(message);
   });
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   for (std::size_t i = 0; i < 20; ++i) {
     const int before = messages;
     lock.lock();
@@ -185,7 +197,7 @@ TEST_F(BorrowedContext, HandsPushMessagesToItsOwner) {
 
 TEST_F(BorrowedContext, WithCommandsUnderWayIsRefused) {
   redisAppendCommand(context.get(), "PING");
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   EXPECT_EQ(error_of([&] { lock.lock(); }), errc::protocol_error);
   redisReply* reply = nullptr;
   ASSERT_EQ(redisGetReply(context.get(), reinterpret_cast<void**>(&reply)), REDIS_OK);
@@ -226,7 +238,7 @@ TEST_F(MisusedContext, WithAPartOfAReplyIsRefused) {
 
 TEST_F(MisusedContext, GetsAnErrorThatNamesTheRemedy) {
   connect();
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   const auto message = [&] { return message_of<Error>([&] { return lock.try_lock(); }); };
   redisAppendCommand(context.get(), "QUIT");
   EXPECT_THAT(message(), ::testing::HasSubstr("read them with redisGetReply()"));
@@ -272,7 +284,7 @@ TEST_F(MisusedContext, WithRepliesUnderWayTakesNothing) {
 TEST_F(MisusedContext, WithAPendingErrorThatLooksLikeARefusalTakesNothing) {
   connect();
   send("EVAL return{err='BUSY'} 0");
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   EXPECT_EQ(error_of([&] { return lock.try_lock(); }), errc::protocol_error);
   EXPECT_FALSE(redis.exists(key));
   EXPECT_NE(context->err, 0);
@@ -282,7 +294,7 @@ TEST_F(MisusedContext, WithTheRepliesOfAnEarlierAttemptTakesNothing) {
   held_by_somebody();
   const Proxy proxy{with_all_rights(redis_lock::Endpoint::parse(test_uri()))};
   context = connect_hiredis(proxy.endpoint());
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   EXPECT_FALSE(lock.try_lock());
   for (const auto& command : proxy.commands()) {
     if (command.front() == "ECHO") send("ECHO " + command.back());
@@ -298,21 +310,27 @@ TEST_F(MisusedContext, IsShutDownIfErrorsHideWhoseRepliesHaveArrived) {
   const FakeServer busy{
       FakeServer::each_command([](const Command&) { return "-BUSY script\r\n"; })};
   context = connect_hiredis(busy.endpoint());
-  EXPECT_EQ(error_of([&] { return Lock{context.get(), name}.try_lock(); }), errc::server_error);
+  EXPECT_EQ(error_of([&] {
+              return Lock{context.get(), name, 30s}.try_lock();
+            }),
+            errc::server_error);
   EXPECT_NE(context->err, 0);
 }
 
 TEST_F(MisusedContext, IsShutDownIfItsOwnersUnreadErrorNamesEcho) {
   connect();
   send("ECHO");
-  EXPECT_EQ(error_of([&] { return Lock{context.get(), name}.try_lock(); }), errc::protocol_error);
+  EXPECT_EQ(error_of([&] {
+              return Lock{context.get(), name, 30s}.try_lock();
+            }),
+            errc::protocol_error);
   EXPECT_NE(context->err, 0);
 }
 
 TEST_F(BorrowedContext, LeavesNoReplyUnreadAfterAnError) {
   held_by_somebody();
   redis.command("SET", signal, "a string");
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   EXPECT_EQ(error_of([&] { return lock.try_lock_for(1s); }), errc::server_error);
 }
 
@@ -338,7 +356,7 @@ TEST_F(BorrowedContext, OfAFrozenServerTimesOut) {
   RedisServer server;
   context = connect_to_lend(server.endpoint());
   redisSetTimeout(context.get(), timeval{0, 200'000});
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   server.pause();
   const Stopwatch watch;
   EXPECT_EQ(error_of([&] { return lock.try_lock(); }), errc::timed_out);
@@ -367,7 +385,7 @@ class BorrowedContextWithoutTimeout : public ::testing::Test {
   RedisServer server;
   Redis redis{server.endpoint()};
   const Context context = connect_to_lend(server.endpoint());
-  Lock lock{context.get(), "name"};
+  Lock lock{context.get(), "name", 30s};
 };
 
 TEST_F(BorrowedContextWithoutTimeout, SurvivesAStall) {
@@ -424,7 +442,7 @@ TEST_F(BorrowedContextWithoutTimeout, ReportsBusyImmediately) {
 TEST(BorrowedContextWithoutEcho, IsRefusedAndUnchanged) {
   const RedisServer server{any_transport, {"--rename-command", "ECHO", ""}};
   const auto context = connect_to_lend(server.endpoint());
-  Lock lock{context.get(), "name"};
+  Lock lock{context.get(), "name", 30s};
   EXPECT_THAT(message_of<Error>([&] { return lock.try_lock(); }), ::testing::HasSubstr("ECHO"));
   const std::unique_ptr<void, decltype(&freeReplyObject)> reply{redisCommand(context.get(), "PING"),
                                                                 freeReplyObject};
@@ -450,7 +468,7 @@ TEST(RefusedContext, ReportsTheErrorAfterWhichTheServerHasFallenSilent) {
     const FakeServer server{FakeServer::always(reply)};
     const auto context = connect_to_lend(server.endpoint());
     redisSetTimeout(context.get(), timeval{1, 0});
-    Lock lock{context.get(), "name"};
+    Lock lock{context.get(), "name", 30s};
     const auto attempt = [&] { return lock.try_lock(); };
     if (reply.front() == '-') {
       EXPECT_THAT(message_of(attempt), HasSubstr("protected mode"));

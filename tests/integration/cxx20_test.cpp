@@ -100,7 +100,7 @@ TEST_F(LockStoppable, CountsNoReconnect) {
 TEST_F(LockStoppable, StopLeavesABorrowedContextUsable) {
   held_by_somebody();
   const auto context = connect_to_lend(redis_lock::Endpoint::parse(test_uri()));
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   std::stop_source source;
   std::jthread stopper{[&] {
     EXPECT_TRUE(are_waiting(1));

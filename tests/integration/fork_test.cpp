@@ -103,7 +103,7 @@ TEST_F(AForkedChild, DoesNotCloseTheConnectionsOfItsParent) {
 
 TEST_F(AForkedChild, DoesNotUseItsParentsBorrowedContext) {
   const auto context = connect_to_lend(redis_lock::Endpoint::parse(test_uri()));
-  Lock lock{context.get(), name};
+  Lock lock{context.get(), name, 30s};
   lock.lock();
   Child child{[&] {
     const bool owned = lock.owns_lock();

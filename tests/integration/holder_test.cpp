@@ -141,7 +141,7 @@ TEST_P(TimedWait, GetsALockThatWasDeletedWithoutASignal) {
 
 TEST_P(TimedWait, GetsADeletedLockOverABorrowedConnection) {
   const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
-  expect_success_after_del([&] { return try_within_limit(Lock{context.get(), name}); });
+  expect_success_after_del([&] { return try_within_limit(Lock{context.get(), name, 30s}); });
 }
 
 TEST_P(TimedWait, GetsTheDeletedLastLockOfAMultiLock) {

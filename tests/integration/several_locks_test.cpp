@@ -227,7 +227,7 @@ TEST_F(SeveralLocks, RetryAnOutageForLongerThanTheyWaitForAHolder) {
 
 TEST_F(SeveralLocks, OverABorrowedConnectionKeepTheFirstLockAndExtendItsLease) {
   const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
-  Lock first{context.get(), a, leased_for(15s)}, second{context.get(), b}, rival{client, b};
+  Lock first{context.get(), a, leased_for(15s)}, second{context.get(), b, 30s}, rival{client, b};
   rival.lock();
   auto both = in_background([&] {
     const std::scoped_lock guard{first, second};

@@ -89,7 +89,7 @@ TEST_F(SystemCalls, ExchangeTakesOneSendAndOneReceive) {
 
 TEST_F(SystemCalls, BorrowedContextSetsNoSocketOption) {
   const auto context = connect_hiredis(endpoint);
-  Lock borrowed{context.get(), name};
+  Lock borrowed{context.get(), name, 30s};
   counts = {};
   borrowed.lock();
   borrowed.unlock();

@@ -77,7 +77,7 @@ TEST_F(TwoCopies, CatchTheErrorsOfALockOnTheClientOfTheOther) {
 TEST_F(TwoCopies, ShareALockOverABorrowedConnection) {
   const auto test = [&](const SecondCopy& other) {
     const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
-    Lock lock{context.get(), name};
+    Lock lock{context.get(), name, 30s};
     if (other.take_turn(lock) || lock.locked()) return 1;
     ::shutdown(context->fd, SHUT_RDWR);
     return other.take_turn(lock) == errc::connection_failed ? 0 : 2;

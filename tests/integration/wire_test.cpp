@@ -77,7 +77,7 @@ TEST_F(OnTheWire, OnlyScriptsThatTheServerDoesNotKnowAreSentAsText) {
 
 TEST_F(OnTheWire, ABorrowedContextAsksOnceWhetherTheServerRunsScripts) {
   const auto context = connect_to_lend(server.endpoint());
-  Lock lock{context.get(), "n"};
+  Lock lock{context.get(), "n", 30s};
   lock.lock();
   lock.unlock();
   redis.reset_stats();

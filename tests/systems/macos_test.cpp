@@ -47,7 +47,7 @@ TEST(AsMacos, OwnSocketHasSigpipeDisabledAndClosesOnExec) {
 TEST(AsMacos, BorrowedContextHasSigpipeDisabled) {
   const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
   ASSERT_FALSE(has_sigpipe_disabled(context->fd));
-  Lock lock{context.get(), unique_name("job")};
+  Lock lock{context.get(), unique_name("job"), 30s};
   lock.lock();
   EXPECT_TRUE(has_sigpipe_disabled(context->fd));
 }
@@ -76,7 +76,7 @@ TEST(AsMacos, QuorumLocksSurviveOneFrozenNode) {
 TEST(AsMacos, SendToAFrozenServerTimesOutOnABorrowedContext) {
   RedisServer server;
   const auto context = connect_hiredis(server.endpoint());
-  Lock lock{context.get(), "job"};
+  Lock lock{context.get(), "job", 30s};
   lock.lock();
   // The owner has a receive timeout, but no send timeout.
   system::set_timeouts(context->fd, {system::to_timeout(200ms), system::to_timeout(0ms)});
@@ -95,7 +95,7 @@ TEST(AsMacos, SendToAFrozenServerTimesOutOnABorrowedContext) {
 TEST(AsMacos, SignalsDoNotProlongASendToAFrozenServer) {
   RedisServer server;
   const auto context = connect_hiredis(server.endpoint());
-  Lock lock{context.get(), "job"};
+  Lock lock{context.get(), "job", 30s};
   lock.lock();
   system::set_timeouts(context->fd, {system::to_timeout(500ms), system::to_timeout(500ms)});
   const auto previous_handler = std::signal(SIGUSR1, [](int) {});

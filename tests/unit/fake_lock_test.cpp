@@ -252,7 +252,7 @@ TEST_F(FakeLocks, StopEndsAWait) {
 TEST_F(FakeLocks, ArgumentsAreCheckedLikeThoseOfLock) {
   EXPECT_THROW(FakeLock(client, ""), std::invalid_argument);
   EXPECT_THROW(FakeLock(nullptr, name, Options{}), std::invalid_argument) << "renews no lease";
-  FakeLock borrowed{nullptr, name};
+  FakeLock borrowed{nullptr, name, 30s};
   EXPECT_TRUE(borrowed.try_lock());
   borrowed.lose();
   EXPECT_FALSE(borrowed.owns_lock());

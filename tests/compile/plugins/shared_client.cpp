@@ -15,6 +15,6 @@ int main(int, char** arguments) {
   if (error != redis_lock::errc::connection_failed) return 1;
   const std::unique_ptr<redisContext, decltype(&redisFree)> failed{
       redisConnectUnix("/nonexistent/redis.sock"), redisFree};
-  redis_lock::Lock borrowing{failed.get(), "name"};
+  redis_lock::Lock borrowing{failed.get(), "name", std::chrono::seconds{30}};
   return other.take_turn(borrowing) == redis_lock::errc::connection_failed ? 0 : 1;
 }

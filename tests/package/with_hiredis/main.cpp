@@ -15,7 +15,7 @@ int main() {
       open_connection(server.unix_socket.c_str()), redisFree};
   if (!context || context->err != 0) return 2;
 
-  redis_lock::Lock borrowed{context.get(), "name"};
+  redis_lock::Lock borrowed{context.get(), "name", std::chrono::seconds{30}};
   redis_lock::Lock own{redis_lock::Client{server}, "name"};
   {
     const std::lock_guard guard{borrowed};
