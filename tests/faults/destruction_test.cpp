@@ -310,20 +310,6 @@ TEST_F(StateOfALock, KeepsNoEarlierLease) {
   EXPECT_TRUE(first.expired());
 }
 
-TEST_F(StateOfALock, OutlivesAnOnLostThatDestroysTheLockDuringARelock) {
-  const auto context = connect_to_lend(server.endpoint());
-  const auto destroy = [this](std::error_code) {
-    const std::weak_ptr<const void> waits = lock->state().local_state().pending_waits;
-    lock.reset();
-    EXPECT_FALSE(waits.expired()) << "lock() still reads the list";
-  };
-  lock.emplace(context.get(), name, with(&Options::on_lost, destroy, leased_for(expiring_lease)))
-      .lock();
-  sleep_past(lock->expires_at() + clock_error);
-  EXPECT_EQ(error_of([this] { lock->lock(); }), std::errc::operation_canceled);
-  lock.reset();
-}
-
 TEST_F(StateOfALock, OutlivesAReportThatDestroysTheLockDuringTheCallOfACallback) {
   const std::string long_name(40, 'n');
   SyncLog<std::string> messages;

@@ -179,22 +179,6 @@ TEST_F(CallbackLifetime, OverABorrowedContextMayEndTheLock) {
   }
 }
 
-TEST_F(CallbackLifetime, OverABorrowedContextMayEndTheLockThatIsToBeLockedAgain) {
-  const auto context = connect_to_lend(redis_lock::Endpoint::parse(test_uri()));
-  for (const bool waits : {false, true}) {
-    std::unique_ptr<Lock> lock;
-    auto options = leased_for(expiring_lease);
-    options.on_lost = [&](std::error_code) { lock.reset(); };
-    lock = std::make_unique<Lock>(context.get(), name, options);
-    auto& used = *lock;
-    used.lock();
-    sleep_past(steady_clock::now() + expiring_lease);
-    EXPECT_EQ(error_of([&] { return waits ? used.lock(), true : used.try_lock(); }),
-              std::errc::operation_canceled);
-    EXPECT_EQ(lock, nullptr);
-  }
-}
-
 /// Leases are so short that they are over before their grant is reported, now and then.
 TEST_F(CallbackLifetime, EachAcquisitionEndsWithOneEvent) {
   SyncLog<std::string> ended;

@@ -192,7 +192,7 @@ TEST_P(Holder, WhoseLeaseHasExpiredHarmsNoOther) {
   EXPECT_FALSE(rival.release());
   user.acquire();
   EXPECT_TRUE(eventually([&] { return !user.owns(); }));
-  user.acquire();  // what its thread has lost is free to it
+  EXPECT_EQ(user.release(), errc::lease_lost);
   EXPECT_TRUE(eventually([&] { return clients.front().stats().lost == 2; }));
 }
 

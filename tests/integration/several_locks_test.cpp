@@ -201,7 +201,9 @@ TEST_F(SeveralLocks, ReportAThreadThatWouldWaitForItself) {
   EXPECT_TRUE(second.owns_lock());
 
   second.lose();
-  EXPECT_EQ(error_with(first, second), std::error_code{}) << "a lost lock may be acquired again";
+  EXPECT_EQ(error_with(first, second), std::errc::resource_deadlock_would_occur);
+  second.unlock();
+  EXPECT_EQ(error_with(first, second), std::error_code{});
 }
 
 TEST_F(SeveralLocks, ReportAReaderThatWouldWaitToWrite) {

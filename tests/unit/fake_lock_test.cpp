@@ -458,7 +458,9 @@ TEST_F(FakeLocks, CanBeLockedAgainAfterALossWhoseReleaseFails) {
   const auto lost = make();
   lost->lock();
   lost->lose();
+  EXPECT_THROW((void)lost->try_lock(), std::system_error) << "it must be unlocked first";
   lost->fail_next(errc::connection_failed);
+  lost->unlock();
   EXPECT_TRUE(lost->try_lock());
   EXPECT_TRUE(lost->owns_lock());
 }

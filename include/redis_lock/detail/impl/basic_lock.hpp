@@ -210,10 +210,9 @@ bool BasicLock<Backend>::acquire_with_request(const detail::LockRequest& request
 }
 
 template <class Backend>
-void BasicLock<Backend>::throw_if_held_by_caller(const char* operation) const {
-  if (state_->shared_lock_hooks.throw_if_held_by_caller)
-    state_->shared_lock_hooks.throw_if_held_by_caller(operation);
-  if (state_->owns_lock()) state_->throw_if_held_by_caller(operation);
+void BasicLock<Backend>::throw_if_held_by_caller(const char* operation,
+                                                 const detail::Deadline& deadline) const {
+  state_->throw_if_caller_must_unlock(operation, deadline);
 }
 
 template <class Backend>

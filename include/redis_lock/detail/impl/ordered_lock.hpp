@@ -91,10 +91,10 @@ class OrderedLock {
   void extend() const { extend_(lock_); }
   /// Throws Error if the lock is not held, or if it is lost. Does no I/O.
   void throw_if_lost() const { throw_if_lost_(lock_); }
-  /// Throws resource_deadlock_would_occur if the calling thread holds the lock object, and so would
-  /// wait for itself. `operation` names the call in the error message.
-  void throw_if_held_by_caller(const char* operation) const {
-    throw_if_held_by_caller_(lock_, operation);
+  /// Throws resource_deadlock_would_occur if the calling thread has lost the lock object, or holds
+  /// it and has no `deadline`. `operation` names the call in the error message.
+  void throw_if_held_by_caller(const char* operation, const Deadline& deadline) const {
+    throw_if_held_by_caller_(lock_, operation, deadline);
   }
 
  private:
@@ -117,8 +117,9 @@ class OrderedLock {
     static_cast<BasicLock<Backend>*>(lock)->throw_if_lost();
   }
   template <class Backend>
-  static void throw_if_held_by_caller_as(void* lock, const char* operation) {
-    static_cast<BasicLock<Backend>*>(lock)->throw_if_held_by_caller(operation);
+  static void throw_if_held_by_caller_as(void* lock, const char* operation,
+                                         const Deadline& deadline) {
+    static_cast<BasicLock<Backend>*>(lock)->throw_if_held_by_caller(operation, deadline);
   }
 
   void* lock_;
@@ -130,7 +131,7 @@ class OrderedLock {
   void (*unlock_)(void*) noexcept;
   void (*extend_)(void*);
   void (*throw_if_lost_)(void*);
-  void (*throw_if_held_by_caller_)(void*, const char*);
+  void (*throw_if_held_by_caller_)(void*, const char*, const Deadline&);
 };
 
 /// Sorts `count` locks into the lock order, which is the same in all processes: by name, then by

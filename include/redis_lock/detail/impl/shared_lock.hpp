@@ -194,11 +194,11 @@ REDIS_LOCK_DEFINITION SharedLock::SharedLock(Client client, std::string name, Op
             return detail::new_shared<detail::ReaderStates>(access, writer);
           })) {
   // The functions do not capture `this`, because the states may survive this object during exit().
-  state().shared_lock_hooks.throw_if_held_by_caller = [&reader_states =
-                                                           readings_](const char* operation) {
-    const auto* const mine = detail::ReaderStates::find(reader_states);
-    if (mine && mine->owns_lock()) mine->throw_if_held_by_caller(operation);
-  };
+  state().shared_lock_hooks.throw_if_held_by_caller =
+      [&reader_states = readings_](const char* operation, const detail::Deadline& deadline) {
+        const auto* const mine = detail::ReaderStates::find(reader_states);
+        if (mine) mine->throw_if_held_by_caller(operation, deadline);
+      };
   state().shared_lock_hooks.unconfirmed_release = [&reader_states = readings_] {
     return reader_states.is_this_process() ? reader_states->unconfirmed_release() : nullptr;
   };
@@ -216,14 +216,10 @@ REDIS_LOCK_DEFINITION SharedLock::~SharedLock() {
   if (state().entry_points().can_be_destroyed(state(), readers)) delete &readings_;
 }
 
-REDIS_LOCK_DEFINITION void SharedLock::throw_if_caller_is_writer(const char* operation) const {
-  if (owns_lock()) state().throw_if_held_by_caller(operation);
-}
-
 REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared(const char* operation,
                                                       const detail::Deadline& deadline,
                                                       const detail::Deadline& retry_deadline) {
-  if (deadline.at() == detail::never) throw_if_caller_is_writer(operation);
+  state().throw_if_held_by_caller(operation, deadline);
   const detail::ThreadReaderGuard mine{readings_};
   return mine->call_acquire(operation, deadline, retry_deadline);
 }
@@ -254,7 +250,7 @@ REDIS_LOCK_DEFINITION void SharedLock::unlock_shared(std::error_code& error) noe
 #ifdef __cpp_lib_jthread
 REDIS_LOCK_DEFINITION bool SharedLock::acquire_shared_unless_stopped(
     const char* operation, const detail::Deadline& deadline, const std::stop_token& token) {
-  if (deadline.at() == detail::never) throw_if_caller_is_writer(operation);
+  state().throw_if_held_by_caller(operation, deadline);
   const detail::ThreadReaderGuard mine{readings_};
   return detail::try_unless_stopped(token, [&](detail::Cancellation* cancellation) {
     return mine->call_acquire(operation, deadline, deadline, cancellation);

@@ -51,7 +51,7 @@ class BlockingCall : Pinned {
     if (!is_in_callback_ || !may_continue()) return;
     // The destructor of the lock object waits for callbacks, so it must be able to end this call.
     cancellation_ = reentrant_call_guard_.emplace(state.pending_waits, cancellation).cancellation();
-    keep_shared_state_alive();
+    kept_alive_ = {state.pending_waits, state.dispatcher};
   }
 
   /// Returns false if an earlier step has ended the wait, or if the lock object is closed.
@@ -59,12 +59,6 @@ class BlockingCall : Pinned {
     if (status_ == CallStatus::running && pending_waits_.has_ended())
       status_ = CallStatus::object_closed;
     return status_ == CallStatus::running;
-  }
-
-  /// Keeps may_continue() and end_without_lock() usable if a callback destroys the lock object
-  /// while this call is outside the gate.
-  void keep_shared_state_alive() noexcept {
-    kept_alive_ = {state_.pending_waits, state_.dispatcher};
   }
 
   /// Blocks until it is this caller's turn among the callers of the lock object. Ends the wait at
@@ -191,7 +185,8 @@ class BlockingCall : Pinned {
   LocalState<Backend>& state_;
   const WaitList& pending_waits_ = *state_.pending_waits;
   const EventDispatcher& dispatcher_ = *state_.dispatcher;
-  /// The owners of pending_waits_ and dispatcher_. Null until keep_shared_state_alive().
+  /// The owners of pending_waits_ and dispatcher_, in case the lock object is destroyed while this
+  /// call is outside the gate. Null unless the call comes from a callback.
   std::pair<std::shared_ptr<WaitList>, std::shared_ptr<EventDispatcher>> kept_alive_;
   const char* const operation_name_;
   const Deadline& deadline_;
