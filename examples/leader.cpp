@@ -50,7 +50,6 @@ int main(int argc, char** argv) try {
   redis_lock::Options options;
   options.expire = 10s;  // if the leader crashes, another instance takes over when this expires
   options.id_prefix = redis_lock::host_and_pid();
-  options.on_error = [](const redis_lock::Error& error) { std::cerr << error.what() << '\n'; };
   const auto lead = [&](std::stop_token end, std::uint64_t /*term*/) {
     while (!end.stop_requested() && !is_done) is_done = !give_next_job(db);
   };

@@ -58,7 +58,7 @@ class DeferredUnlockReport : Pinned {
     lease_->record_loss(reason);
     try {
       const auto loss = lease_->make_loss_failure();
-      notify(Event::Kind::lost, &loss);
+      notify(Event::Kind::lost, lease_->is_loss_an_error_of_unlock() ? &loss : nullptr);
     } catch (const std::exception&) {  // out of memory: report it without the error
       notify(Event::Kind::lost);
     }

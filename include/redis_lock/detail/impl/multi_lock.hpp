@@ -49,6 +49,7 @@ REDIS_LOCK_DEFINITION MultiLock::~MultiLock() {
   // A callback of one lock may wait for any of the others, or use them. So all waits end before the
   // first callback is awaited, and all callbacks end before the first lock is destroyed.
   for (auto& each : *this) each.state().cancel_waits();
+  share_shown_loss();
   for (auto i = size_; i > 0; --i) {
     auto& state = locks_[i - 1].state();
     state.entry_points().close(state, detail::ReleaseMode::blocking);
@@ -91,7 +92,19 @@ REDIS_LOCK_DEFINITION bool MultiLock::acquire_unless_stopped(const char* operati
 }
 #endif
 
+REDIS_LOCK_DEFINITION void MultiLock::share_shown_loss() noexcept {
+  const auto is_loss_shown = [](const Lock& each) {
+    const auto lease = each.state().held_lease();
+    return lease && lease->is_loss_shown;
+  };
+  if (std::none_of(begin(), end(), is_loss_shown)) return;
+  for (const auto& each : *this) {
+    if (const auto lease = each.state().held_lease()) lease->is_loss_shown = true;
+  }
+}
+
 REDIS_LOCK_DEFINITION void MultiLock::unlock() noexcept {
+  share_shown_loss();
   // The next holder may destroy this object as soon as the first lock is released.
   Lock* const first = locks_;
   for (auto i = size_; i > 0; --i) first[i - 1].unlock();

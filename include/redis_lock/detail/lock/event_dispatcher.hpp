@@ -22,11 +22,13 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/base/fork.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/base/thread_pool.hpp>
 #include <redis_lock/detail/lock/loss_report.hpp>
+#include <redis_lock/detail/lock/standard_error.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/event.hpp>
@@ -71,6 +73,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
       : has_on_event(options.on_event != nullptr),
         has_on_lost(options.on_lost != nullptr),
         has_on_wait_ended(options.on_wait_ended != nullptr),
+        has_on_error(options.on_error != nullptr),
         counters_(std::move(counters)),
         name_(std::move(name)),
         uses_deferred_unlock_(options.deferred_unlock),
@@ -82,7 +85,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     if (options.on_error) on_error_ = std::make_shared<const OnError>(options.on_error);
   }
 
-  const bool has_on_event, has_on_lost, has_on_wait_ended;  // whether each callback is set
+  const bool has_on_event, has_on_lost, has_on_wait_ended, has_on_error;  // whether each is set
 
   /// Returns the counters for the statistics of the lock's Client, which all its locks share.
   [[nodiscard]] Counters& counters() const noexcept { return *counters_; }
@@ -137,8 +140,13 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     return true;
   }
 
-  /// Calls on_error on this thread, unless the dispatcher is closed.
+  /// Calls on_error on this thread, unless the dispatcher is closed. Without on_error, prints the
+  /// error, unless it may come from a forked child's copy of its parent's guard.
   void notify_error(const Error& error) noexcept {
+    if (!has_on_error) {
+      if (error.code() != errc::not_owned || process_generation() == 0) print_error(error);
+      return;
+    }
     const auto call = [&] {
       if (const auto function = copy_under_mutex(on_error_)) invoke_callback(*function, error);
     };
@@ -160,20 +168,22 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   }
   /// Reports the result of an unlock that did not wait: passes `report`, if set, to notify_async().
   /// If the dispatcher is closed, passes only the report's error to `receiver`, on a callback
-  /// thread. `receiver` is the result of on_error_for_deferred_unlock(), and may be null.
+  /// thread. `receiver` is the result of on_error_for_deferred_unlock(), and may be null. Without
+  /// on_error, that thread prints the error.
   void notify_deferred_unlock(std::optional<Notification>&& report,
                               std::shared_ptr<const OnError>&& receiver) noexcept try {
-    auto error = report && receiver ? report->error : std::nullopt;
+    const bool is_error_wanted = receiver || (!has_on_error && callback_threads_);
+    auto error = report && is_error_wanted ? report->error : std::nullopt;
     if (report && notify_async(*std::move(report))) error.reset();
     {
       const std::lock_guard guard{mutex_};
       if (phase_ != Phase::closed) receiver.reset();  // on_error_ still owns the function
     }
-    if (!receiver) return;
+    if (!receiver && !error) return;
     // The callback thread also destroys what the function has captured. The task is tagged with the
     // pool itself, so that ClientState::flush_releases_at_exit() can wait for it.
     ThreadPool::Task task{[function = std::move(receiver), error = std::move(error)] {
-      if (error) invoke_callback(*function, *error);
+      if (error) function ? invoke_callback(*function, *error) : print_error(*error);
     }};
     if (!callback_threads_->try_post(callback_threads_.get(), std::move(task)))
       task();                        // NOLINT(bugprone-use-after-move)
