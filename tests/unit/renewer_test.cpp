@@ -345,6 +345,24 @@ class SteppedRenewer : public ::testing::Test {
                      nullptr});
 };
 
+TEST(RenewerWithoutLeases, StopsPollingForHangUps) {
+  std::atomic<int> polls{0};
+  const auto loop = std::make_shared<Loop>();
+  const auto renewer = std::make_shared<Renewer>(loop, 1s, Renewer::Hooks{nullptr, nullptr, [&] {
+                                                                            ++polls;
+                                                                            return false;
+                                                                          }});
+  loop->add(renewer);
+  const auto lease = begin_lease(1h);
+  renewer->track_lease(lease);
+  renewer->untrack_without_waiting(*lease);
+  loop->start();
+  EXPECT_TRUE(eventually([&] { return polls == 2; }));
+  EXPECT_FALSE(eventually([&] { return polls > 2; }, 1200ms));
+  renewer->stop();
+  loop->stop();
+}
+
 TEST_F(SteppedRenewer, LeavesNothingInTheLoopWhenItStops) {
   start_renewal();
   renewer->stop();

@@ -60,7 +60,9 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
       lease->latest_renewal = renewal_of(*reply);
       // A key without expiry, for example after a PERSIST, outlasts the requested lease too.
       const auto& result = lease->latest_renewal.result;
-      if (result && !is_lost(*result)) lease->confirm_extension();
+      if (lease->renewal_purpose != RenewalPurpose::check) {
+        if (result && !is_lost(*result)) lease->confirm_extension();
+      }
       if (is_transient_error(*reply)) refusal = &*reply;
       ++reply;
     }
@@ -74,6 +76,11 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
     const auto now = Time::clock::now();
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;
+      if (lease->renewal_purpose == RenewalPurpose::check) {
+        // A renewal never shortens a lease, so a renewal to 0 ms only tests who holds the lock.
+        add_call(commands_, extend_call(*lease->keys, lease->id, "0", Extension::renewal));
+        continue;
+      }
       // After a failover, this restores a long extend() that the new master may have missed.
       const auto duration = std::max(lease->requested_duration, lease->end.remaining_lease(now));
       lease->end.on_renewal_sent(now, duration);
