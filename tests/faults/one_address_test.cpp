@@ -93,6 +93,93 @@ TEST_P(DemotedPrimary, IsDistinguishedFromAPrimaryThatIsOutOfMemory) {
   EXPECT_EQ(old.string("GET", "lock:job").value_or("none"), GetParam() ? "later" : "none");
 }
 
+#ifndef _WIN32  // the tests write into the server's folder
+/// The old primary replies MISCONF to writes, even as a replica.
+class UnsavingPrimary : public OneAddress {
+ protected:
+  void fail_a_snapshot() {
+    const auto folder = old.command("CONFIG", "GET", "dir").elements.at(1).text;
+    std::filesystem::create_directories(folder + "/dump.rdb/in the way");
+    old.command("CONFIG", "SET", "save", "3600 1");
+    old.command("BGSAVE");
+    ASSERT_TRUE(eventually([&] { return old.try_command("SET", "any", "1").is_error(); }));
+  }
+  /// Acquires `lock`, and moves the address. The old primary is left a master, because Redis 7
+  /// prefers READONLY inside a script. Its replies are then those of a Valkey replica.
+  void hold_across_switch(Lock& lock) {
+    lock.lock();
+    next.command("SET", "lock:job", lock.id(), "PX", 60'000);
+    fail_a_snapshot();
+    address.lead_to(next_server.endpoint());
+  }
+  void expect_misconf() {
+    EXPECT_THAT(message_of<Error>([&] { Lock{client, "other"}.lock(); }), HasSubstr("MISCONF"));
+  }
+
+  const Client client{address.uri()};
+};
+
+TEST_F(UnsavingPrimary, IsLeftAfterAFailover) {
+  open_connections(client, 3);
+  fail_a_snapshot();
+  expect_misconf();
+  fail_over();
+  EXPECT_TRUE((Lock{client, "job"}.try_lock()));
+  EXPECT_TRUE(eventually([&] { return old.info("connected_clients") == 1; }));
+}
+
+TEST_F(UnsavingPrimary, IsLeftByARenewal) {
+  Lock lock{client, "job", renewed_for(3s)};
+  hold_across_switch(lock);
+  EXPECT_TRUE(eventually([&] { return next.calls_of("pttl") > 0; }));
+  EXPECT_TRUE(eventually([&] { return old.info("connected_clients") == 1; }));
+  EXPECT_TRUE(lock.owns_lock());
+}
+
+TEST_F(UnsavingPrimary, IsLeftByARelease) {
+  Lock lock{client, "job", leased_for(60s)};
+  hold_across_switch(lock);
+  std::error_code error;
+  lock.unlock(error);
+  EXPECT_FALSE(error);
+  EXPECT_FALSE(next.string("GET", "lock:job"));
+}
+
+TEST_F(UnsavingPrimary, IsLeftByADeferredRelease) {
+  Lock other{client, "other", leased_for(60s)};  // makes the Client reserve its connection
+  other.lock();
+  Lock lock{client, "job", deferred()};
+  hold_across_switch(lock);
+  lock.unlock();
+  EXPECT_TRUE(eventually([&] { return client.stats().released == 1; }));
+  EXPECT_FALSE(next.string("GET", "lock:job"));
+  EXPECT_TRUE(eventually([&] { return old.info("connected_clients") == 1; }));
+}
+
+TEST_F(UnsavingPrimary, IsLeftByAGuardedWrite) {
+  Lock lock{client, "job", leased_for(60s)};
+  hold_across_switch(lock);
+  lock.guarded_eval("return redis.call('INCR', KEYS[1])", {"lock:count"}, {});
+  EXPECT_EQ(next.string("GET", "lock:count"), "1");
+}
+
+TEST_F(UnsavingPrimary, DoesNotMakeThePoolGrow) {
+  fail_a_snapshot();
+  for (int i = 0; i < 5; ++i) expect_misconf();
+  EXPECT_TRUE(eventually([&] { return old.info("connected_clients") == 2; }));
+}
+
+TEST_F(UnsavingPrimary, IsStillNamedAtItsConnectionLimit) {
+  const Client direct{old_server.uri("retry_for=0")};
+  Lock lock{direct, "job"};
+  EXPECT_FALSE(lock.locked());
+  fail_a_snapshot();
+  old.say("CONFIG SET maxclients 1");
+  for (int i = 0; i < 3; ++i)
+    EXPECT_THAT(message_of<Error>([&] { lock.lock(); }), HasSubstr("MISCONF"));
+}
+#endif
+
 TEST_F(OneAddress, OneReadonlyRetiresTheIdleConnections) {
   const Client client{address.uri()};
   open_connections(client, 5);

@@ -51,7 +51,8 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   void cancel() noexcept override { operation_.stop_and_give_back(); }
 
   /// Stores each reply as the `latest_renewal` of its lease, and returns the step `done`. If any
-  /// reply is a transient error, throws its Failure instead, so that those leases can be retried.
+  /// reply is a transient error or MISCONF, throws its Failure instead, so that those leases can be
+  /// retried.
   [[nodiscard]] Step on_replies(Connection&, const Replies& replies) override {
     const Reply* refusal = nullptr;
     auto reply = replies.begin();
@@ -63,7 +64,7 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
       if (lease->renewal_purpose != RenewalPurpose::check) {
         if (result && !is_lost(*result)) lease->confirm_extension();
       }
-      if (is_transient_error(*reply)) refusal = &*reply;
+      if (is_transient_error(*reply) || is_about_failed_save(*reply)) refusal = &*reply;
       ++reply;
     }
     if (refusal) throw failure_of(*refusal);  // there may have been a failover

@@ -217,6 +217,8 @@ class PendingRelease : Pinned {
       const bool has_moved = reply.is_error("MOVED") || reply.is_error("ASK");
       if (is_transient_error(reply) || is_about_a_moved_key(reply) || (has_moved && !is_repeated))
         return Outcome::refused;
+      // A former master may have sent MISCONF. The queue reports it if a new connection agrees.
+      if (is_about_failed_save(reply)) return Outcome::refused;
       const auto result = script_result_of(reply, "the release script");
       const bool is_doubtful = is_repeated && result != ScriptResult::ok;
       if (is_doubtful && !std::exchange(resend_found_id_absent_, true)) return Outcome::again;
