@@ -20,8 +20,9 @@ groups:
           - redis_lock_lost_total - redis_lock_abandoned_total > 0
           and rate(redis_lock_acquired_total[30m]) == 0
         for: 30m
-      - alert: LockRenewalsFail  # This alert warns before locks are lost.
+      - alert: LockRenewalsFail  # Renewals keep failing, so locks may soon be lost.
         expr: increase(redis_lock_renewals_failed_total[5m]) > 10
+        for: 6m  # longer than the range, so that the failures during one restart raise no alert
       - alert: RedisConnectionsBreak
         expr: rate(redis_lock_reconnects_total[5m]) > 0.1
         for: 15m
