@@ -167,7 +167,7 @@ TEST_F(StandardError, GetsALeadersExceptionAsOneShortLineOfVisibleText) {
   const auto text = of_leader(server.uri(), [](const std::stop_token&, std::uint64_t) {
     throw std::runtime_error{"broken\n\x1b[2J" + std::string(100'000, 'x')};
   });
-  expect_one_line(text, "broken??[2Jxxx");
+  expect_one_line(text, R"(broken\x0a\x1b[2Jxxx)");
 }
 
 TEST_F(StandardError, GetsALeadersWrongPassword) {

@@ -13,6 +13,7 @@
 #include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/system.hpp>
 #include <redis_lock/detail/base/thread.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/error.hpp>
 
@@ -41,7 +42,7 @@ inline void print_error(const Error& error) noexcept try {
 
   constexpr std::string_view prefix = "redis_lock: ";
   std::string line{begins_with(error.what(), prefix) ? "" : prefix};
-  line += visible_text(error.what(), longest_text);
+  line += quotation_of(error.what(), longest_text);
   if (number == lines_per_period) line += " (no further errors are shown for up to 10 s)";
   system::write_to_standard_error(line + '\n');
 } catch (const std::exception&) {  // out of memory: the error is not reported

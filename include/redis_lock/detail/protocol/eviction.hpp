@@ -9,7 +9,7 @@
 
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
-#include <redis_lock/detail/protocol/text.hpp>
+#include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/reply.hpp>
 
@@ -36,7 +36,7 @@ inline void add_eviction_check(Commands& commands) { commands.add({"INFO", "memo
     return std::nullopt;
   return Failure{errc::server_error,
                  "the server can evict a held lock, because its maxmemory-policy is " +
-                     visible_text(policy, 64) +
+                     quotation_of(policy, 64) +
                      " (use a server with noeviction, or accept two holders with "
                      "allow_eviction=true in the URI or in Options)"};
 }
