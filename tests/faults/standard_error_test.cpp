@@ -95,6 +95,23 @@ TEST_F(StandardError, GetsTheLossOfADeferredUnlockAfterTheLockIsDestroyed) {
   expect_one_line(after_loss(deferred(), ignore), "it was lost");
 }
 
+TEST_F(StandardError, GetsALossThatArrivesTooLateForOnLost) {
+  const auto program = [&] {
+    Proxy proxy{server.endpoint()};
+    const Client client{proxy.uri("command_timeout=20s")};
+    {
+      Lock lock{client, name,
+                with(
+                    &Options::on_lost, [](std::error_code) {}, deferred())};
+      const std::lock_guard guard{lock};
+      redis.command("DEL", key);
+      proxy.pause();
+    }
+    proxy.resume();
+  };
+  expect_one_line(standard_error_of(program), "it was lost");
+}
+
 TEST_F(StandardError, GetsAFailedRelease) {
   const auto forbid_scripts = [&](Lock&) { redis.say("ACL SETUSER default -@scripting"); };
   expect_one_line(after_loss({}, forbid_scripts), "NOPERM");
@@ -184,6 +201,18 @@ TEST_F(StandardError, GetsTheReasonWhyACacheHasNotStoredAValue) {
   };
   expect_one_line(create_after("FLUSHALL"), "it was lost");
   expect_one_line(create_after("CONFIG SET maxmemory 1"), "OOM");
+}
+
+TEST_F(StandardError, GetsTheExpiryOfTheFixedLeaseOfACache) {
+  const auto outlast_lease = [&] {
+    (void)eventually([&] { return !redis.exists("lock:cache:key"); });
+    return std::string{"value"};
+  };
+  const auto program = [&] {
+    (void)redis_lock::Cache{server.uri()}.get_or_create("key", 1h, outlast_lease,
+                                                        leased_for(expiring_lease));
+  };
+  expect_one_line(standard_error_of(program), "it was lost");
 }
 
 TEST_F(StandardError, IsNotFlooded) {

@@ -75,8 +75,9 @@ class ValueLock : public Lock {
   /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
   /// After a lost reply, sends the value again, for up to Endpoint::retry_for.
   void store(std::string_view value, std::chrono::milliseconds ttl);
-  /// Makes the coming unlock() report a loss that only the library's own calls have seen.
-  void leave_loss_to_unlock() noexcept;
+  /// Prints a loss that has kept a value from being stored, unless a callback will report it. The
+  /// release would not, because the library's own calls have seen the loss.
+  void print_unreported_loss() noexcept;
   /// Makes the coming unlock() leave the lock held in Redis until `time`, as Options::min_hold
   /// does.
   void keep_reserved_until(Time time);

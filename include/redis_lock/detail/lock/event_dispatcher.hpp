@@ -87,6 +87,11 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   const bool has_on_event, has_on_lost, has_on_wait_ended, has_on_error;  // whether each is set
 
+  /// Returns whether a callback reports each loss, so that a loss is not printed as an error too.
+  [[nodiscard]] bool reports_loss_only_as_event() const noexcept {
+    return !has_on_error && (has_on_lost || has_on_event);
+  }
+
   /// Returns the counters for the statistics of the lock's Client, which all its locks share.
   [[nodiscard]] Counters& counters() const noexcept { return *counters_; }
   [[nodiscard]] const std::string& name() const noexcept { return name_; }
@@ -376,7 +381,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
       if (const auto functions = copy_under_mutex(user_callbacks_))
         invoke_callback(functions->on_lost, make_error_code(errc::lease_lost));
     }
-    if (report.error) notify_error(*report.error);
+    if (report.error && !(event.kind == Event::Kind::lost && reports_loss_only_as_event()))
+      notify_error(*report.error);
     guard.lock();
     delivering_thread_ = 0;
     delivery_ended_.notify_all();

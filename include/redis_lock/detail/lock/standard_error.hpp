@@ -31,7 +31,7 @@ inline void print_error(const Error& error) noexcept try {
     std::atomic<unsigned> errors{0};
   };
 
-  if (ExitState::is_any_thread_exiting()) return;
+  if (ExitState::is_any_thread_exiting() || ExitState::may_be_exiting_thread()) return;
   const ErrnoGuard same_errno;
   auto& period = process_singleton<Period>();
   const auto now = Time::clock::now();
