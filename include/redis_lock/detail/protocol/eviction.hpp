@@ -46,7 +46,7 @@ inline void add_eviction_check(Commands& commands) { commands.add({"INFO", "memo
 [[nodiscard]] inline Failure with_advice_on_info(const Failure& failure) {
   if (failure.code() != errc::connection_failed || !failure.is_transient()) return failure;
   return failure.with_message(std::string{failure.what()} +
-                              " (if a proxy hangs up on INFO, set allow_eviction=true)");
+                              " (if a proxy hangs up only on INFO, see allow_eviction)");
 }
 
 }  // namespace redis_lock::detail
