@@ -164,7 +164,7 @@ expect_time_left() {
 try_nightly() {
   try once "$@"
   expect "$1: marker" "$(redis keys 'once:*')" "once:$job_name"
-  expect_time_left "$1: period" "$(redis pttl "once:$job_name")" $((period_hours * 3600))
+  expect_time_left "$1: period" "$(redis pttl "once:$job_name")" $((period_hours * 3600 - 120))
   expect_time_left "$1: lease" "$lease_ms" "$lease_seconds"
 }
 

@@ -44,6 +44,17 @@ TEST_F(OnceCommand, RunsOnceInAPeriod) {
   EXPECT_EQ(runs(), 2U) << "another period";
 }
 
+TEST_F(OnceCommand, PeriodIncludesTheWaitAndTheRun) {
+  Lock runner{Client{server.uri()}, marker};
+  runner.lock();
+  auto waiter = start(once({"--every", "1h"}, "sleep 0.3"));
+  ASSERT_TRUE(gets_waiters());
+  std::this_thread::sleep_for(300ms);
+  runner.unlock();
+  EXPECT_EQ(waiter.exit_code(), 0);
+  EXPECT_THAT(milliseconds{redis.integer("PTTL", marker)}, AllOf(Gt(57min), Le(58min - 600ms)));
+}
+
 TEST_F(OnceCommand, WithoutPeriodRunsOnceForEver) {
   EXPECT_EQ(status_of(once({}, counting())), 0);
   EXPECT_EQ(status_of(once({"-n"}, counting())), 0);
@@ -221,10 +232,10 @@ TEST_F(OnceCommand, ShowsAndResetsItsMarker) {
   const auto id = out();
   EXPECT_EQ(status_of({"show", "--once", name}), 0);
   EXPECT_THAT(out(), StartsWith("name:      the-lock\nstored by: " + id + "\nleft:      "));
-  EXPECT_THAT(out(), ::testing::ContainsRegex("(9..|1000)\\.. s\n"));
+  EXPECT_THAT(out(), ::testing::ContainsRegex("(8..|900)\\.. s\n"));
   EXPECT_EQ(status_of({"show", "--once", "--json", name}), 0);
   EXPECT_THAT(out(), AllOf(HasSubstr("\"holder\": \"" + id + '"'),
-                           ::testing::ContainsRegex("\"left_ms\": 9[0-9]{5},")));
+                           ::testing::ContainsRegex("\"left_ms\": 8[0-9]{5},")));
 
   EXPECT_EQ(status_of({"reset", "--once", name}), 64) << "no terminal to ask on";
   EXPECT_EQ(status_of({"reset", "--once", "--all", "--yes"}), 64);

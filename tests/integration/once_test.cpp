@@ -129,6 +129,41 @@ TEST_F(CallOnce, MarkerLivesForThePeriod) {
   EXPECT_EQ(redis.integer("PTTL", marker), -1);
 }
 
+TEST_F(CallOnce, MarkerExpiresATenthEarlyButAtMostTwoMinutes) {
+  const auto lifetime = [&](milliseconds period) {
+    redis.command("DEL", marker);
+    EXPECT_TRUE(call_once(client, name, period, counting));
+    return milliseconds{redis.integer("PTTL", marker)};
+  };
+  EXPECT_THAT(lifetime(10min), AllOf(Gt(9min - 20s), Le(9min)));
+  EXPECT_THAT(lifetime(24h), AllOf(Gt(24h - 2min - 20s), Le(24h - 2min)));
+  EXPECT_GT(lifetime(no_expiry - 1ms), 99 * 365 * 24h);
+}
+
+TEST_F(CallOnce, PeriodIncludesTheWaitAndTheRun) {
+  const auto take_a_while = [] { std::this_thread::sleep_for(300ms); };
+  Lock runner{client, marker};
+  runner.lock();
+  auto has_run = in_background([&] { return call_once(client, name, 1h, take_a_while); });
+  EXPECT_TRUE(are_waiting(1));
+  take_a_while();
+  runner.unlock();
+  EXPECT_TRUE(has_run.get());
+  EXPECT_THAT(milliseconds{redis.integer("PTTL", marker)}, AllOf(Gt(57min), Le(58min - 600ms)));
+}
+
+TEST_F(CallOnce, LongRunStillCountsForHalfAPeriod) {
+  std::optional<Stopwatch> since_end;
+  const auto outlast_the_period = [&] {
+    std::this_thread::sleep_for(1100ms);
+    since_end.emplace();
+  };
+  EXPECT_TRUE(call_once(client, name, 1s, outlast_the_period));
+  EXPECT_LE(redis.integer("PTTL", marker), 500);
+  EXPECT_TRUE(eventually([&] { return !redis.exists(marker); }));
+  EXPECT_GE(since_end.value().elapsed(), 500ms - clock_error);
+}
+
 TEST_F(CallOnce, FunctionMayAskWhetherItStillHasTheLock) {
   const auto lose = [&](Lock& lock) {
     lock.throw_if_lost();

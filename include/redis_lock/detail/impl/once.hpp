@@ -28,6 +28,18 @@ namespace redis_lock::detail {
 
 inline constexpr const char* once_prefix = "once:";
 
+/// Returns the lifetime of the marker for a success that has ended `elapsed` after the start of its
+/// call.
+///
+/// The marker expires a little before the period ends, so that a schedule with the same period
+/// finds none, even if its next start is slightly early. After a long wait or run, the marker still
+/// lasts for half a period. Otherwise a host that is only a little late would repeat the job.
+[[nodiscard]] inline milliseconds marker_lifetime(milliseconds period, milliseconds elapsed) {
+  if (period == no_expiry) return no_expiry;
+  const auto margin = std::min<milliseconds>(period / 10, std::chrono::minutes{2});
+  return std::max(period - margin - elapsed, period - period / 2);
+}
+
 REDIS_LOCK_DEFINITION Once::Once(Client client, const std::string& name,
                                  std::chrono::milliseconds period, Options options)
     : ValueLock(std::move(client), once_prefix + name, options), name_(name), period_(period) {
@@ -64,7 +76,8 @@ REDIS_LOCK_DEFINITION void Once::store_marker(const std::function<bool()>& shoul
   if (has_expiry) give_up_at = std::max(give_up_at, to_library_time(expires_at()));
   for (Backoff pauses;;) {
     try {
-      return store(id(), period_);
+      const auto elapsed = std::chrono::floor<milliseconds>(Time::clock::now() - called_);
+      return store(id(), marker_lifetime(period_, elapsed));
     } catch (const Error& error) {
       if (!Failure::may_succeed_later(error)) throw;
       sleep_until(Time::clock::now() + pauses.next(), nullptr);  // retry_for may be 0

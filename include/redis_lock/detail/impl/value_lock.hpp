@@ -87,7 +87,8 @@ class ValueLock : public Lock {
 /// stored like a Cache value with the prefix `once:`. The lock is the ValueLock of that value.
 class Once : public ValueLock {
  public:
-  /// Checks the arguments. No I/O. Throws std::invalid_argument, which names the argument.
+  /// Checks the arguments, and begins the period. No I/O. Throws std::invalid_argument, which names
+  /// the argument.
   Once(Client client, const std::string& name, std::chrono::milliseconds period, Options options);
 
   enum class Turn : unsigned char {
@@ -115,15 +116,16 @@ class Once : public ValueLock {
   /// is requested.
   [[nodiscard]] Turn await_turn(const std::stop_token& token);
 #endif
-  /// Stores the marker for `period`, with the id of this acquisition as its value. Throws like
-  /// Lock::guarded_set(), but retries a temporary error for as long as the lease lasts. If
-  /// `should_give_up` is not empty, it is called after each failed attempt, which can take
+  /// Stores the marker for its marker_lifetime(), with the id of this acquisition as its value.
+  /// Throws like Lock::guarded_set(), but retries a temporary error for as long as the lease lasts.
+  /// If `should_give_up` is not empty, it is called after each failed attempt, which can take
   /// Endpoint::retry_for. If it returns true, the error of that attempt is thrown.
   void store_marker(const std::function<bool()>& should_give_up = {});
 
  private:
   std::string name_;
   std::chrono::milliseconds period_;
+  Time called_ = Time::clock::now();  // the start of the call, from which the period counts
 };
 
 }  // namespace redis_lock::detail
