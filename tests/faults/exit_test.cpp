@@ -705,7 +705,7 @@ TEST_F(ExitBesideThreads, BeginsNoJobOfACacheOrOfCallOnce) {
       sleep_for_ever();
     };
     const std::function<void()> calls[] = {
-        [=, this] { redis_lock::call_once(client, name, 1h, job); },
+        [=, this] { redis_lock::call_once(client, name, 1h, [=] { job(); }); },
         [=, this] { (void)redis_lock::Cache{client}.get_or_create(name, 1h, job); },
         [=] { redis_lock::Cache{client}.invalidate("other", job); }};
     for (const auto& call : calls) std::thread{[call] { await_stage(1), call(); }}.detach();

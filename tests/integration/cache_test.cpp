@@ -606,8 +606,9 @@ TEST_F(CacheInTrouble, CountsAFailedOperation) {
   };
   server.kill();
   const auto value = [] { return ""; };
+  const auto job = [] {};
   EXPECT_THROW(Cache{client}.get_or_create("key", 60s, value, options), Error);
-  EXPECT_THROW(redis_lock::call_once(client, "key", 60s, value, options), Error);
+  EXPECT_THROW(redis_lock::call_once(client, "key", 60s, job, options), Error);
   EXPECT_EQ(client.stats().failed, 2U);
   EXPECT_EQ(reported, 2);
 }

@@ -8,6 +8,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <type_traits>
 #include <utility>
 
 #include <redis_lock/client.hpp>
@@ -103,6 +104,11 @@ class Once : public ValueLock {
   /// Runs f, and stores the marker. Returns true.
   template <class F>
   bool run(F&& f) {
+    using Result =
+        decltype(invoke_with_optional_argument(std::forward<F>(f), std::declval<Lock&>()));
+    static_assert(std::is_void_v<Result>,
+                  "call_once: the job must return void, because a job that returns counts as done. "
+                  "In the job, wait for the result, and throw if it is a failure");
     const auto call = [&](Lock& lock) -> std::string {
       invoke_with_optional_argument(std::forward<F>(f), lock);
       return {};
