@@ -44,16 +44,6 @@ void forget_the_name_of_a_guard(redis_lock::Lock& a, redis_lock::Lock& b) {
   std::scoped_lock{std::adopt_lock, a, b};  // expected-error {{nodiscard}}
 }
 
-void forget_to_convert_a_number(redis_lock::MultiLock& lock, unsigned count,
-                                const std::string& id) {
-  const std::vector<std::string> keys;
-  lock.guarded_eval("", keys, {std::to_string(count), id});
-  lock.guarded_eval("", keys, {count, id});             // expected-error {{std::to_string}}
-  lock.guarded_eval("", keys, {{count, id}});           // expected-error {{ambiguous}}
-  lock.guarded_eval("", {3, "key"});                    // expected-error {{std::to_string}}
-  lock.guarded_once("", 1h, "", {"key"}, {count, id});  // expected-error {{std::to_string}}
-}
-
 void use_what_permits_have_not(redis_lock::Semaphore& semaphore) {
   semaphore.release();
   semaphore.guarded_set("key", "value");  // expected-error {{no member}}

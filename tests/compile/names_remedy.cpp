@@ -33,3 +33,28 @@ void run_jobs(const redis_lock::Client& client, const std::stop_token& stop) {
   redis_lock::try_call_once_for(client, "n", 1h, pointer, 1.5s);
 #endif
 }
+
+// Each mistake has another type of number, because a compiler reports each type only once.
+enum Amount : unsigned char { dozen = 12 };
+void pass_numbers(Lock& lock, redis_lock::MultiLock& several, redis_lock::SharedLock& shared,
+                  redis_lock::FakeLock& fake, const std::string& id) {
+  const std::vector<std::string> keys;
+  lock.guarded_eval("", keys, {std::to_string(3), id});
+  several.guarded_eval("", {}, {"one", "two"});
+  shared.guarded_once("", 1h, "", {keys}, {keys.begin(), keys.end()});
+  fake.guarded_once("", 1h, "", {"key"}, {{id.data(), id.size()}, {}, {id}});
+#ifdef MISTAKES
+  const unsigned count = 3;
+  // refused: std::to_string(number)
+  lock.guarded_eval("", keys, {count, id});
+  lock.guarded_eval("", keys, {0, id});
+  lock.guarded_eval("", keys, {{id.size(), id}});
+  lock.guarded_once("", 1h, "", {3L, "key"});
+  several.guarded_eval("", {3LL, "key"});
+  several.guarded_once("", 1h, "", keys, {dozen, id});
+  shared.guarded_eval("", keys, {3U, id});
+  shared.guarded_once("", 1h, "", keys, {id, 0.5});
+  fake.guarded_eval("", keys, {true, id});
+  fake.guarded_once("", 1h, "", keys, {3ULL, id});
+#endif
+}

@@ -66,7 +66,7 @@ template <class L>
 void pin_guarding_lock() {
   static_assert(std::is_constructible_v<L, Client, string, Options>);
   pin_exclusive_lock<L>();
-  pin_guarded_scripts<L, Strings>();
+  pin_guarded_scripts<L, detail::StringList>();
   pin<L, bool(string_view)>(&L::reset);
   pin<L, std::uint64_t() const>(&L::fencing_token);
   pin<L, void(const string&, string_view, milliseconds)>(&L::guarded_set);

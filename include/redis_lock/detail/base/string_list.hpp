@@ -1,8 +1,10 @@
 #pragma once
 
-// The parameter type for the keys and the arguments of a MultiLock's guarded script.
+// The parameter type for the keys and the arguments of a guarded script.
 
 #include <cstddef>
+#include <initializer_list>
+#include <iterator>
 #include <string>
 #include <type_traits>
 #include <utility>
@@ -10,34 +12,48 @@
 
 namespace redis_lock::detail {
 
-/// A parameter that accepts whatever a `const std::vector<std::string>&` accepts, but makes the
-/// compiler warn about `{number, text}`. That list looks like two values, but selects the vector's
-/// constructor for `number` copies of `text`.
+/// A parameter that accepts a std::vector<std::string> or a list of strings, but no list that
+/// contains a number. A plain vector would take `{number, text}` for `number` copies of `text`, and
+/// a literal 0 for a null pointer.
 ///
-/// The deprecated overload is a constructor of this class, because a second guarded_eval() would
-/// make `&MultiLock::guarded_eval` ambiguous in calls of std::async() and std::bind().
+/// The check is in this class, because a second guarded_eval() would make `&Lock::guarded_eval`
+/// ambiguous in calls of std::async() and std::bind().
 class StringList : public std::vector<std::string> {
   using Strings = std::vector<std::string>;
 
  public:
-  using Strings::Strings;
+  /// A string in a braced list.
+  struct Element : std::string {
+    using std::string::string;
+    Element() = default;
+    /// Accepts whatever converts to a string.
+    template <class Text, std::enable_if_t<std::is_convertible_v<Text, std::string>, int> = 0>
+    Element(Text&& text) {
+      std::string converted = std::forward<Text>(text);
+      swap(converted);
+    }
+    /// Takes part in overload resolution for a number, so that the error can name the remedy.
+    template <class Number, std::enable_if_t<std::is_convertible_v<Number, std::size_t> &&
+                                                 !std::is_convertible_v<Number, std::string>,
+                                             bool> = true>
+    Element(Number&& /*number*/) {
+      static_assert(std::is_convertible_v<Number, std::string>,
+                    "the keys and arguments of a script are strings: write std::to_string(number)");
+    }
+  };
+
   StringList() = default;
-  /// Copies `strings`, because generic code may store a parameter for a later call.
-  StringList(const Strings& strings) : Strings(strings) {}
-  /// Makes `{{number, text}}` a compile error. The inner braces would otherwise create a vector
-  /// with `number` copies of the text.
-  explicit StringList(std::pair<std::size_t, std::string>) = delete;
-  /// Accepts an application's type that converts to a vector.
+  StringList(std::initializer_list<Element> list) : Strings(list.begin(), list.end()) {}
+  template <class Iterator, class = typename std::iterator_traits<Iterator>::iterator_category>
+  StringList(Iterator first, Iterator last) : Strings(first, last) {}
+  /// Accepts a vector, or an application's type that converts to a vector. Keeps a copy, because
+  /// generic code may store a parameter for a later call.
   template <class Other, class = std::enable_if_t<std::is_convertible_v<Other, Strings> &&
-                                                  !std::is_base_of_v<Strings, std::decay_t<Other>>>>
+                                                  !std::is_same_v<std::decay_t<Other>, StringList>>>
   StringList(Other&& other) {
     Strings converted = std::forward<Other>(other);
     swap(converted);
   }
-  // clang-format off
-  [[deprecated("{number, text} repeats the text: write {std::to_string(number), text}")]]
-  StringList(std::size_t count, const std::string& text) : Strings(count, text) {}
-  // clang-format on
 };
 
 }  // namespace redis_lock::detail
