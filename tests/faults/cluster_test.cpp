@@ -104,6 +104,24 @@ TEST_F(OnCluster, GuardedWriteUnderSeveralLocksNeedsOneSlot) {
   EXPECT_EQ(value_of(data), "1");
 }
 
+TEST_F(OnCluster, GuardedScriptNeedsOnlyTheDocumentedRights) {
+  const auto data = "data:{" + name + "}";
+  auto user =
+      words_of(rights::locks + ' ' + rights::shared_locks + ' ' + rights::cluster + " ~" + data);
+  user.insert(user.begin(), {"ACL", "SETUSER", "guarded"});
+  for (const auto master : fleet().masters())
+    ASSERT_FALSE(fleet().member(master).redis().send(user).is_error());
+  auto endpoint = redis_lock::Endpoint::parse(uri);
+  endpoint.username = "guarded";
+  endpoint.password = least_password;
+  Lock lock{endpoint, name};
+  SharedLock shared{endpoint, name};
+  const std::lock_guard guard{lock};
+  const std::lock_guard writing{shared};
+  lock.guarded_eval("redis.call('SET', KEYS[1], 'a')", {data});
+  EXPECT_EQ(shared.guarded_eval("return redis.call('GET', KEYS[1])", {data}).text, "a");
+}
+
 TEST_F(OnCluster, KeysThatBelongTogetherAreOnOneMaster) {
   auto names = names_everywhere();
   names.push_back("a{" + next_name() + '}');
@@ -394,6 +412,37 @@ TEST_F(MovingSlot, HalfMovedProtectsALockWhereverItIs) {
     EXPECT_TRUE(other.try_lock());
     std::swap(source, target);
   }
+}
+
+TEST_F(MovingSlot, HalfMovedDoesNotSplitAGuardedScript) {
+  const auto list = "data:{" + name + "}";
+  const std::string replace =
+      "local key = KEYS[1] or ARGV[1] redis.call('DEL', key) redis.call('RPUSH', key, 'new') "
+      "return #KEYS";
+  Lock lock{client, name};
+  const std::lock_guard guard{lock};
+  for (const auto& keys : {std::vector{list}, std::vector<std::string>{}}) {
+    fleet().redis(list).command("RPUSH", list, "old");
+    begin();
+    auto reply = in_background([&] { return lock.guarded_eval(replace, keys, {list}); });
+    EXPECT_EQ(reply.wait_for(200ms), std::future_status::timeout);
+    finish();
+    EXPECT_EQ(reply.get().integer, std::ssize(keys)) << "the script sees only its own keys";
+    EXPECT_EQ(fleet().redis(list).string("LINDEX", list, -1), "new");
+    std::swap(source, target);
+  }
+}
+
+TEST_F(MovingSlot, HalfMovedDoesNotDelayAGuardedSet) {
+  const auto data = "data:{" + name + "}";
+  Lock lock{client, name};
+  const std::lock_guard guard{lock};
+  lock.guarded_set(data, "old");
+  begin();
+  lock.guarded_set(data, "newer");
+  lock.guarded_set(data, "newest", 1min);
+  finish();
+  EXPECT_EQ(value_of(data), "newest");
 }
 
 /// A script that has keys at both servers does not run.

@@ -205,6 +205,18 @@ struct KeptReply {
 /// after a lost reply, too, but its reply is not kept.
 inline constexpr KeptReply idempotent_script{};
 
+/// Returns whether a slot migration could stop `script` between two of its commands. While a slot
+/// migrates key by key, its old server refuses a script's command for a key that the script has
+/// just deleted. The text decides, and not KEYS, because a script can also build its keys itself.
+[[nodiscard]] inline bool may_be_split_by_migration(std::string_view script) {
+  const bool is_one_write = script == set_value_script || script == set_expiring_value_script;
+  return !is_one_write && script.find("call") != script.npos;  // redis.call() or redis.pcall()
+}
+
+/// Appended to the key of a lock, names a key that never exists. The result is in the lock's slot,
+/// and matches each ACL pattern of the lock's prefix.
+inline constexpr std::string_view absent_key_suffix{"\x1fnone"};
+
 /// Returns the command for a guarded script: `script` runs only if each key in `locks` has the id
 /// at the same index of `ids`, and otherwise the reply is a LEASELOST error. If `kept` is not null,
 /// the script's reply is stored there, and a repeated command returns the stored reply without
@@ -213,12 +225,20 @@ inline constexpr KeptReply idempotent_script{};
 /// The locks and their ids, and the key and lifetime of `kept`, are appended to KEYS and ARGV. A
 /// prologue removes them before the script sees them. The command is an EVAL, because the digest is
 /// not known. The server still compiles each text only once.
+///
+/// If `is_cluster` is true, a script that a slot migration could split also declares a key that
+/// does not exist. A cluster then replies TRYAGAIN before the script begins, until the slot has
+/// moved. The key of a kept reply has the same effect, because it is missing when the script runs.
 [[nodiscard]] inline Commands guarded_call(std::string_view script,
                                            const std::vector<std::string>& keys,
                                            const std::vector<std::string>& arguments,
                                            const std::vector<std::string_view>& locks,
                                            const std::vector<std::string_view>& ids,
-                                           const KeptReply* kept = nullptr) {
+                                           const KeptReply* kept = nullptr,
+                                           bool is_cluster = false) {
+  const bool awaits_migration = is_cluster && !kept && may_be_split_by_migration(script);
+  const auto absent_key =
+      awaits_migration ? std::string{locks.front()}.append(absent_key_suffix) : std::string{};
   std::string text{script};
   // A #! line must stay first. The prologue adds no line break, so that the line numbers in the
   // server's error messages still match the application's script.
@@ -227,12 +247,15 @@ inline constexpr KeptReply idempotent_script{};
   if (kept && kept->expire.empty()) kept = nullptr;  // idempotent_script
   if (kept) text.insert(begin, keep_reply_prologue).append(keep_reply_epilogue);
   text.insert(begin, guard_prologue);
-  const auto key_count = std::to_string(keys.size() + (kept ? 1 : 0) + locks.size());
+  if (awaits_migration) text.insert(begin, absent_key_prologue);
+  const auto key_count =
+      std::to_string(keys.size() + (kept || awaits_migration ? 1 : 0) + locks.size());
   const auto lock_count = std::to_string(locks.size());
   std::vector<std::string_view> words{"EVAL", text, key_count};
   words.insert(words.end(), keys.begin(), keys.end());
   if (kept) words.push_back(kept->key);
   words.insert(words.end(), locks.begin(), locks.end());
+  if (awaits_migration) words.push_back(absent_key);
   words.insert(words.end(), arguments.begin(), arguments.end());
   if (kept) words.push_back(kept->expire);
   words.insert(words.end(), ids.begin(), ids.end());
