@@ -57,7 +57,7 @@ std::string get_token(redis_lock::Cache& cache, Provider& provider) {
 void discard_token(redis_lock::Cache& cache, const std::string& rejected) {
   auto lock = cache.lock("token");
   const std::lock_guard guard{lock};
-  if (cache.get("token") == rejected) cache.erase("token");
+  if (cache.get("token") == rejected) cache.erase(lock);
 }
 
 /// Returns false if the provider keeps rejecting its own tokens.

@@ -128,7 +128,9 @@ class Namespaces : public CommandTest {
     EXPECT_EQ(out(), "4 locks were freed\n");
     EXPECT_EQ(status_of({"once", "nightly", "--", "echo", "ran"}, tenant.uri), 0) << err();
     EXPECT_EQ(out(), "ran\n");
-    EXPECT_TRUE(tenant.cache.erase("value"));
+    EXPECT_TRUE(tenant.cache.get("value"));
+    tenant.cache.invalidate("value");
+    EXPECT_FALSE(tenant.cache.get("value"));
     EXPECT_THAT(redis_lock::held_locks(tenant.client), ::testing::IsEmpty());
   }
 
@@ -230,7 +232,8 @@ TEST_F(Namespaces, ShareNoComputationWithinAProcess) {
   const auto from_two = [&] { return two.get_or_create("key", 1h, [] { return "two"; }); };
   const auto from_one = [&] {
     EXPECT_EQ(std::async(std::launch::async, from_two).get(), "two");
-    EXPECT_TRUE(two.erase("key"));
+    EXPECT_EQ(two.get("key"), "two");
+    two.invalidate("key");
     return "one, " + from_two();
   };
   EXPECT_EQ(one.get_or_create("key", 1h, from_one), "one, two");

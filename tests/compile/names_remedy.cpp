@@ -58,3 +58,13 @@ void pass_numbers(Lock& lock, redis_lock::MultiLock& several, redis_lock::Shared
   fake.guarded_once("", 1h, "", keys, {3ULL, id});
 #endif
 }
+
+void erase_values(redis_lock::Cache& cache, Lock& lock, const std::string& key) {
+  cache.invalidate(key);
+  cache.erase(lock);
+#ifdef MISTAKES
+  // refused: use invalidate(key), or erase(Lock&)
+  cache.erase(key);
+  cache.erase("key");
+#endif
+}

@@ -149,7 +149,8 @@ void pin_cache() {
   pin<Cache, optional<string>(const string&)>(&Cache::get);
   pin<Cache, void(const string&, string_view, milliseconds)>(&Cache::set);
   pin<Cache, void(Lock&, string_view, milliseconds)>(&Cache::set);
-  pin<Cache, bool(const string&)>(&Cache::erase);
+  pin<Cache, bool(Lock&)>(&Cache::erase);
+  pin<Cache, void(const string&, Options)>(&Cache::invalidate);
   pin<Cache, Lock(const string&, Options)>(&Cache::lock);
 }
 

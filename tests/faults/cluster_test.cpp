@@ -135,7 +135,10 @@ TEST_F(OnCluster, KeysThatBelongTogetherAreOnOneMaster) {
   for (const auto& one : names) {
     EXPECT_EQ(cache.get_or_create(one, 60s, [] { return "made"; }), "made");
     EXPECT_EQ(value_of("cache:" + one), "made");
-    EXPECT_TRUE(cache.erase(one));
+    Lock lock = cache.lock(one);
+    EXPECT_EQ(error_of([&] { return cache.erase(lock); }), errc::not_owned);
+    const std::lock_guard guard{lock};
+    EXPECT_TRUE(cache.erase(lock));
   }
 }
 

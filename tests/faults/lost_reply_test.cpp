@@ -145,20 +145,14 @@ TEST_F(LostReply, ToAnUnlockedSetOfTheCache) {
 
 TEST_F(LostReply, ToAnErasure) {
   redis.command("SET", "cache:price", "1");
-  EXPECT_EQ(copies_sent("DEL", [this] { EXPECT_FALSE(patient_cache.erase("price")); }), 2);
-
-  redis.command("SET", "cache:price", "1");
-  const auto store_newer_value = [this] {
-    EXPECT_TRUE(eventually([this] { return !redis.exists("cache:price"); }));
-    redis.command("SET", "cache:price", "newer");
+  Lock lock = patient_cache.lock("price", leased_for(60s));
+  const std::lock_guard guard{lock};
+  const auto failing_erasure = [&] {
+    EXPECT_THAT(message_of<Error>([&] { patient_cache.erase(lock); }), HasSubstr("may have run"));
   };
-  (void)result_of_retry(
-      "DEL", [this] { return patient_cache.erase("price"); }, store_newer_value);
+  EXPECT_EQ(copies_sent("EVAL", failing_erasure), 1);
   EXPECT_FALSE(redis.exists("cache:price"));
-
-  redis.command("SET", "cache:price", "1");
-  expect_failure("DEL", [this] { return hasty_cache.erase("price"); });
-  EXPECT_FALSE(redis.exists("cache:price"));
+  EXPECT_FALSE(patient_cache.erase(lock));
 }
 
 TEST_F(LostReply, ToAnInvalidation) {

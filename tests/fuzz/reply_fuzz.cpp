@@ -250,7 +250,10 @@ void use_client(ScriptedServer&, std::string_view) {
   Cache cache{client};
   attempt([&] { (void)cache.get("key"); });
   attempt([&] { cache.set("key", "value", 1s); });
-  attempt([&] { (void)cache.erase("key"); });
+  attempt([&] {
+    auto value_lock = cache.lock("key", Options::without_renewal());
+    if (value_lock.try_lock()) (void)cache.erase(value_lock);
+  });
   auto options = Options::without_renewal();
   options.fencing = true;
   Lock lock{client, "n", options};

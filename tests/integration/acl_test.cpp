@@ -211,7 +211,7 @@ TEST_F(Rights, OfCachesAndCallOnceAreAllNeeded) {
     redis_lock::Cache cache{client};
     const auto create = [] { return "value"; };
     EXPECT_EQ(cache.get_or_create("x", 60s, create, options), "value");
-    EXPECT_TRUE(cache.erase("x"));
+    cache.invalidate("x", options);
   });
   expect_least(rights::once, rights::locks, [this](const Client& client, const Options& options) {
     redis.command("DEL", "once:x");

@@ -34,12 +34,13 @@ TEST_F(CacheValues, CanBeReadUntilTheyExpire) {
   EXPECT_EQ(cache.get(name), "");
   EXPECT_THROW(cache.set(name, "value", 0ms), std::invalid_argument);
   EXPECT_THROW(cache.set(name, "value", -1ms), std::invalid_argument);
-  EXPECT_TRUE(cache.erase(name));
+  cache.invalidate(name);
   Cache other{client, "other:"};
   other.set(name, "value", 60s);
   EXPECT_EQ(redis.string("GET", "other:" + name), "value");
   EXPECT_EQ(cache.get(name), std::nullopt);
-  EXPECT_TRUE(other.erase(name));
+  other.invalidate(name);
+  EXPECT_EQ(other.get(name), std::nullopt);
   redis.command("RPUSH", "cache:" + name, "precious");
   EXPECT_EQ(error_of([&] { return cache.get(name); }), errc::server_error);
 }
@@ -58,6 +59,22 @@ TEST_F(CacheValues, OfALostLockAreRefused) {
   Lock other{client, name};
   other.lock();
   EXPECT_THROW(cache.set(other, "value", 60s), std::invalid_argument);
+}
+
+TEST_F(CacheValues, AreErasedOnlyUnderTheirLock) {
+  cache.set(name, "value", 60s);
+  Lock lock = cache.lock(name);
+  EXPECT_EQ(error_of([&] { return cache.erase(lock); }), errc::not_owned);
+  lock.lock();
+  EXPECT_TRUE(cache.erase(lock));
+  EXPECT_FALSE(cache.erase(lock));
+  lock.reset();
+  cache.set(name, "newer", 60s);
+  EXPECT_EQ(error_of([&] { return cache.erase(lock); }), errc::lease_lost);
+  EXPECT_EQ(cache.get(name), "newer");
+  Lock other{client, name};
+  other.lock();
+  EXPECT_THROW(cache.erase(other), std::invalid_argument);
 }
 
 TEST_F(CacheCreation, DoesNotOverwriteAfterATakeover) {
@@ -151,7 +168,7 @@ TEST_F(CacheCreation, MayChooseTheLifetime) {
   EXPECT_EQ(get(1h), "cache:" + name);
   EXPECT_EQ(get(1s), "cache:" + name);
   EXPECT_THAT(redis.integer("PTTL", "cache:" + name), AllOf(Gt(3'000'000), Le(3'600'000)));
-  cache.erase(name);
+  cache.invalidate(name);
   get(redis_lock::no_expiry);
   EXPECT_EQ(redis.integer("PTTL", "cache:" + name), -1);
   EXPECT_EQ(cache.get(name), "cache:" + name);

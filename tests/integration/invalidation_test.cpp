@@ -34,6 +34,27 @@ TEST_F(CacheInvalidation, RemovesTheValue) {
   EXPECT_EQ(cache.get(name), std::nullopt);
 }
 
+TEST_F(CacheInvalidation, WithoutAChangeRemovesTheResultOfARunningCreation) {
+  auto options = with(&Options::key_prefix, "lock:other:");
+  std::future<void> invalidation;
+  const auto create = [&] {
+    invalidation = in_background([&] { cache.invalidate(name, options); });
+    EXPECT_TRUE(are_waiting(1));
+    return "old";
+  };
+  EXPECT_EQ(cache.get_or_create(name, 60s, create, options), "old");
+  invalidation.get();
+  EXPECT_EQ(cache.get(name), std::nullopt);
+  EXPECT_FALSE(cache.lock(name, options).locked());
+}
+
+TEST_F(CacheInvalidation, OfAMarkerLetsTheJobRunAgain) {
+  const auto job = [] {};
+  EXPECT_TRUE(redis_lock::call_once(client, name, 60s, job));
+  redis_lock::Cache{client, "once:"}.invalidate(name);
+  EXPECT_TRUE(redis_lock::call_once(client, name, 60s, job));
+}
+
 TEST_F(CacheInvalidation, RemovesTheValueAfterALateChangeThatThrows) {
   const auto change = [&] {
     cache.lock(name).reset();

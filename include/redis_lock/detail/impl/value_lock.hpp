@@ -79,6 +79,8 @@ class ValueLock : public Lock {
   /// Prints a loss that has kept a value from being stored, unless a callback will report it. The
   /// release would not, because the library's own calls have seen the loss.
   void print_unreported_loss() noexcept;
+  /// Blocks until the lock is acquired, and then removes the value. Throws like acquire().
+  void lock_and_erase();
   /// Makes the coming unlock() leave the lock held in Redis until `time`, as Options::min_hold
   /// does.
   void keep_reserved_until(Time time);
