@@ -140,6 +140,14 @@ TEST_F(OnCluster, KeysThatBelongTogetherAreOnOneMaster) {
     const std::lock_guard guard{lock};
     EXPECT_TRUE(cache.erase(lock));
   }
+  for (const auto& one : names) {
+    const auto create = [&] {
+      in_background([&] { cache.set(one, "newer", 60s); }).get();
+      return "old";
+    };
+    EXPECT_EQ(cache.get_or_create(one, 60s, create), "old");
+    EXPECT_EQ(value_of("cache:" + one), "newer");
+  }
 }
 
 TEST_F(OnCluster, LocksAreListedAndResetInBatches) {

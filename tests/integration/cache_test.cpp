@@ -94,6 +94,35 @@ TEST_F(CacheCreation, DoesNotOverwriteAfterATakeover) {
   EXPECT_EQ(reported, std::vector<std::error_code>{errc::lease_lost}) << "told once, by unlock()";
 }
 
+TEST_F(CacheCreation, KeepsAValueThatAnotherCallerHasSet) {
+  for (const bool sets_provisional_value : {false, true}) {
+    cache.invalidate(name);
+    const auto create = [&] {
+      if (sets_provisional_value) cache.set(name, "pending", 60s);
+      in_background([&] { cache.set(name, "newer", 60s); }).get();
+      return "old";
+    };
+    EXPECT_EQ(cache.get_or_create(name, 60s, create), "old");
+    EXPECT_EQ(cache.get(name), "newer");
+  }
+}
+
+TEST_F(CacheCreation, ReplacesAValueThatItHasSetItself) {
+  const std::function<void(Lock&)> ways[] = {
+      [&](Lock&) { Cache{client}.set(name, "pending", redis_lock::no_expiry); },
+      [&](Lock& lock) { in_background([&] { cache.set(lock, "pending", 1h); }).get(); }};
+  for (const auto& set_provisional_value : ways) {
+    cache.invalidate(name);
+    const auto create = [&](Lock& lock) {
+      set_provisional_value(lock);
+      cache.set(name + "-other", "unrelated", 60s);
+      return "final";
+    };
+    EXPECT_EQ(cache.get_or_create(name, 60s, create), "final");
+    EXPECT_EQ(cache.get(name), "final");
+  }
+}
+
 TEST(CacheArguments, OfACreationAreRefusedBeforeAnyIo) {
   const auto complaint = [](const std::string& prefix, const std::string& key,
                             const Options& options = {}, milliseconds ttl = 60s) {
@@ -241,6 +270,30 @@ TEST_F(CacheRefresh, DoesNotOverwriteAfterATakeover) {
   };
   EXPECT_EQ(get_or_create(create), "late");
   EXPECT_EQ(cache.get(name), "newer");
+}
+
+TEST_F(CacheRefresh, KeepsAValueThatAnotherCallerHasSet) {
+  const std::vector<CacheEntry> entries{
+      {"newer", 60s}, {"shorter", 30s}, {"old", 45s}, {"old", redis_lock::no_expiry}};
+  for (const auto& entry : entries) {
+    cache.set(name, "old", 45s);
+    const auto create = [&] {
+      std::this_thread::sleep_for(200ms);  // the same lifetime now gives a later expiry
+      in_background([&] { cache.set(name, entry.value, entry.ttl); }).get();
+      return "late";
+    };
+    EXPECT_EQ(get_or_create(create), "late");
+    EXPECT_EQ(cache.get(name), entry.value);
+  }
+}
+
+TEST_F(CacheRefresh, ReplacesAValueThatItHasSetItself) {
+  const auto create = [&] {
+    cache.set(name, "pending", 60s);
+    return "final";
+  };
+  EXPECT_EQ(get_or_create(create), "final");
+  EXPECT_EQ(cache.get(name), "final");
 }
 
 TEST_F(CacheRefresh, IsNotRepeatedByACallerThatGetsTheLockJustAfterIt) {

@@ -334,6 +334,19 @@ TEST_F(ScriptEffects, OfStoringAValue) {
   expect("value=old", "new 5000 77", "nil", "value=new@5000 signal=[64]@77");
   expect("value=old@30 signal=[2]@9", "new - 77", "nil", "value=new signal=[66]@77");
   expect("", "- - 77", "nil", "value= signal=[64]@77");
+  expect("", "new - 77 -", "nil", "value=new signal=[64]@77");
+  expect("value=set@30", "new - 77 -", "nil", "value=set@30 signal=[64]@77");
+  for (const auto* const arguments : {"new - 77 30 old", "new - 77 - old"}) {
+    expect("value=old@30", arguments, "nil", "value=new signal=[64]@77");
+    expect("", arguments, "nil", "value=new signal=[64]@77");
+    expect("value=set@30", arguments, "nil", "value=set@30 signal=[64]@77");
+  }
+  expect("value=old@31", "new - 77 30 old", "nil", "value=old@31 signal=[64]@77");
+  expect("value=old", "new - 77 30 old", "nil", "value=old signal=[64]@77");
+  use(detail::store_value_script, "value");
+  expect("", "new 5000 - -", "nil", "value=new@5000");
+  use(detail::erase_value_script, "value");
+  expect("value=old", "", "1", "");
   use(detail::set_value_script, "value");
   expect("value=old@30", "new", "nil", "value=new");
   expect("", "new", "nil", "value=new");

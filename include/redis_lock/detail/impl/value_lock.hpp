@@ -10,6 +10,7 @@
 #include <string_view>
 #include <type_traits>
 #include <utility>
+#include <vector>
 
 #include <redis_lock/client.hpp>
 #include <redis_lock/detail/base/config.hpp>
@@ -33,6 +34,9 @@ class ValueLock : public Lock {
     std::optional<std::string> value{};
     /// If the value is due for a refresh, a time shortly before it expires. Otherwise nothing.
     std::optional<Time> refresh_by{};
+    /// If the value is due for a refresh, its remaining lifetime in the reply. Otherwise no_expiry.
+    milliseconds time_left = no_expiry;
+    Time read_at{};  ///< when the reply with `time_left` arrived
   };
   /// Reads the value. It is due for a refresh if at most `refresh_before` of its lifetime is left,
   /// unless `refresh_before` is 0. If Redis is unreachable, throws Error not much later than
@@ -73,9 +77,17 @@ class ValueLock : public Lock {
   /// Computes the value: returns the result of `create(*this)`. During that call, any attempt of
   /// this thread to acquire() the same value throws, because it would deadlock.
   [[nodiscard]] std::string compute(const FunctionRef<std::string(Lock&)>& create);
+  /// Allows store_unless_newer() to replace `old`, which the caller has read under the lock.
+  void allow_replacing(Found old) noexcept { replaceable_ = std::move(old); }
   /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
-  /// After a lost reply, sends the value again, for up to Endpoint::retry_for.
-  void store(std::string_view value, std::chrono::milliseconds ttl);
+  /// After a lost reply, sends the value again, for up to Endpoint::retry_for. `condition` has the
+  /// optional arguments of store_value_script.
+  void store(std::string_view value, std::chrono::milliseconds ttl,
+             std::vector<std::string> condition = {});
+  /// Stores the result of compute() like store(), but keeps a value that another caller has set
+  /// meanwhile. If the value is in another slot than the lock, does not check the lock, and wakes
+  /// no waiter.
+  void store_unless_newer(std::string_view value, std::chrono::milliseconds ttl);
   /// Prints a loss that has kept a value from being stored, unless a callback will report it. The
   /// release would not, because the library's own calls have seen the loss.
   void print_unreported_loss() noexcept;
@@ -84,6 +96,11 @@ class ValueLock : public Lock {
   /// Makes the coming unlock() leave the lock held in Redis until `time`, as Options::min_hold
   /// does.
   void keep_reserved_until(Time time);
+
+ private:
+  /// The only existing value that store_unless_newer() may replace: the one that is being
+  /// refreshed, or the one that the function of compute() has set itself. Has no value otherwise.
+  Found replaceable_;
 };
 
 /// The lock and the marker of one call_once(). The marker records that the function has run, and is
