@@ -137,6 +137,7 @@ TEST_F(Eviction, IsAllowedForACacheQueriesAndResetsWhichDoNotVouchForTheServer) 
   redis_lock::Cache cache{client};
   EXPECT_EQ(cache.get_or_create("key", 1h, [] { return std::string{"value"}; }), "value");
   cache.invalidate("key", [] {});
+  cache.invalidate("key");
   EXPECT_TRUE(cache.lock("key").try_lock());
   servers.block();
   Lock lock{client, name};

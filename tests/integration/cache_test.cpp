@@ -139,12 +139,12 @@ TEST(CacheArguments, OfACreationAreRefusedBeforeAnyIo) {
               HasSubstr("min_hold must be 0"));
   for (const auto prefix :
        {&Options::key_prefix, &Options::signal_prefix, &Options::fence_prefix}) {
-    const auto options = with(&Options::fencing, true);
-    const std::string usual = options.*prefix;
+    const std::string usual = "own:";
+    const auto options = with(prefix, usual, with(&Options::fencing, true));
     for (const auto* value : {"", "{"})
       EXPECT_THAT(complaint("", usual + value + "a", options), HasSubstr("_prefix: ")) << usual;
     EXPECT_THAT(complaint("", "a", options), is_accepted) << "it has the key of no lock";
-    EXPECT_THAT(complaint(usual, "a", options), is_accepted) << "the lock is lock:lock:a";
+    EXPECT_THAT(complaint(usual, "a", options), is_accepted) << "the lock is own:own:a";
     EXPECT_THAT(complaint(usual, usual + "a", options), HasSubstr("_prefix: ")) << usual;
     EXPECT_THAT(complaint(usual, '{' + usual + "a}", options), HasSubstr("_prefix: ")) << usual;
   }
@@ -153,6 +153,47 @@ TEST(CacheArguments, OfACreationAreRefusedBeforeAnyIo) {
   EXPECT_THAT(complaint("cache:", "a", same), is_accepted);
   EXPECT_THAT(complaint("cache:", "cache:a", same), HasSubstr("signal_prefix: "))
       << "the signal of a";
+}
+
+TEST(CacheArguments, NeverReachTheKeysOfAnotherClass) {
+  const Client nowhere{"unix:///nowhere?retry_for=0"};
+  const auto expect_refused = [&](const std::string& prefix, const std::string& key) {
+    Cache cache{nowhere, prefix};
+    Lock lock{nowhere, prefix + key};
+    const std::function<void()> operations[] = {
+        [&] { (void)cache.get(key); },
+        [&] { cache.set(key, "value", 60s); },
+        [&] { cache.set(lock, "value", 60s); },
+        [&] { cache.erase(lock); },
+        [&] { cache.invalidate(key); },
+        [&] { cache.invalidate(key, [] {}); },
+        [&] { (void)cache.lock(key); },
+        [&] { cache.get_or_create(key, [] {
+                return CacheEntry{"value", 60s};
+              }); }};
+    for (const auto& operation : operations) {
+      EXPECT_THAT(message_of<std::invalid_argument>(operation), HasSubstr("a prefix of its own"))
+          << prefix << " + " << key;
+    }
+  };
+  for (const std::string other : {"lock:", "lock-fence:", "shared-lock-readers:", "semaphore:"}) {
+    expect_refused("", other + "a");
+    expect_refused(other, "a");
+  }
+  expect_refused("lock", "-signal:a");
+  expect_refused("once", ":a");
+  expect_refused("", "cache:a");
+  for (const auto* const key : {"lock", "locker:a", "a:lock:b", ":", "{once:a}"})
+    EXPECT_EQ((Cache{nowhere, ""}.lock(key).name()), key);
+  EXPECT_EQ(Cache{nowhere}.lock("lock:a").name(), "cache:lock:a");
+  EXPECT_THROW((void)Cache(nowhere, "").lock("own:a", with(&Options::key_prefix, "own:")),
+               std::invalid_argument);
+}
+
+TEST(CacheArguments, NeverReachAMarkerThroughTheBracesOfANamespace) {
+  Cache cache{Client{"redis+cluster://127.0.0.1:1?namespace=app"}, ""};
+  EXPECT_THROW((void)cache.lock("{once:a}"), std::invalid_argument);
+  EXPECT_EQ(cache.lock("{once:a}b").name(), "{once:a}b");
 }
 
 TEST(CacheArguments, OfARefreshAreChecked) {

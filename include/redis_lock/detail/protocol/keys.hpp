@@ -144,6 +144,25 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
   return in_namespace(endpoint, needs_tag ? '{' + name + '}' : name);
 }
 
+/// Throws std::invalid_argument if the value `name` of a Cache with this `prefix` would have a key
+/// of another class. Only `prefix` may select the values of the default Cache, or the markers of
+/// call_once(), because the rest of the name can come from outside.
+inline void require_outside_other_keys(const Endpoint& endpoint, std::string_view name,
+                                       std::string_view prefix) {
+  // Where value_key() adds braces, a name that has them already leads to the same key.
+  const bool adds_braces = !endpoint.cluster.empty() && !endpoint.key_namespace.empty();
+  const std::size_t begin =
+      adds_braces && !name.empty() && name.front() == '{' && name.back() == '}' ? 1 : 0;
+  const auto colon = name.find(':');
+  if (colon == name.npos) return;
+  const auto first_part = name.substr(begin, colon + 1 - begin);
+  const bool is_selected =
+      colon < prefix.size() && (first_part == "cache:" || first_part == "once:");
+  require(is_selected || !is_default_prefix(first_part),
+          "key: with the prefix of the Cache, it begins like the library's own keys, such as "
+          "\"lock:\" or \"once:\". Give the Cache a prefix of its own, such as \"shop:\"");
+}
+
 /// Returns the addresses that an endpoint names: its sentinels, its cluster nodes, or its only
 /// server. Returns none for a Unix socket.
 [[nodiscard]] inline std::vector<Address> addresses_of(const Endpoint& endpoint) {

@@ -233,15 +233,14 @@ inline void validate_namespace(std::string_view name) {
   return options;
 }
 
-/// Validates the options of the lock under which a Cache or call_once() computes a value that it
+/// Validates the prefixes of the lock under which a Cache or call_once() computes a value that it
 /// stores in Redis. `value` is the value's Redis key, which is also the lock's name. `prefix` is
 /// the beginning that this key shares with related values, such as those of the same Cache.
 ///
-/// Throws std::invalid_argument if min_hold is set, or if `value` could be a key of the lock of a
-/// related value. That is so if `value` begins with one of the lock's key prefixes, followed by
-/// `prefix`.
-inline void validate_value_lock(const std::string& value, std::string_view prefix,
-                                const Options& options) {
+/// Throws std::invalid_argument if `value` could be a key of the lock of a related value. That is
+/// so if `value` begins with one of the lock's key prefixes, followed by `prefix`.
+inline void validate_value_key(const std::string& value, std::string_view prefix,
+                               const Options& options) {
   const auto is_key_with = [&](const std::string& before) {
     // On a cluster, a brace may come between the lock's prefix and this one.
     const std::string rest{prefix};
@@ -252,6 +251,12 @@ inline void validate_value_lock(const std::string& value, std::string_view prefi
           "signal_prefix: the value would have the key of a lock's signal");
   require(!options.fencing || !is_key_with(options.fence_prefix),
           "fence_prefix: the value would have the key of a lock's fencing tokens");
+}
+
+/// Throws like validate_value_key(), and also if min_hold is set.
+inline void validate_value_lock(const std::string& value, std::string_view prefix,
+                                const Options& options) {
+  validate_value_key(value, prefix, options);
   require_supported<LockClass::value_lock>(options);
 }
 
