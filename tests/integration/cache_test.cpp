@@ -244,6 +244,20 @@ TEST_F(CacheCreation, MayChooseTheLifetime) {
   EXPECT_EQ(cache.get(name), "cache:" + name);
 }
 
+TEST_F(CacheCreation, ReportsAValueThatIsTooLargeToStore) {
+  constexpr std::size_t size = (std::size_t{512} << 20) + 1;
+  std::vector<Error> reported;
+  Options options;
+  options.on_error = [&](const Error& error) { reported.push_back(error); };
+  const auto create = [] { return std::string(size, 'x'); };
+  EXPECT_EQ(cache.get_or_create(name, 60s, create, options).size(), size);
+  ASSERT_EQ(reported.size(), 1U);
+  EXPECT_EQ(reported[0].code(), errc::server_error);
+  EXPECT_FALSE(reported[0].is_retryable());
+  EXPECT_THAT(reported[0].what(), ::testing::EndsWith("is longer than the limit of 512 MiB"));
+  EXPECT_EQ(cache.get(name), std::nullopt);
+}
+
 TEST_F(CacheCreation, ReceivesTheHeldLock) {
   const auto create = [&](Lock& lock) {
     EXPECT_TRUE(lock.owns_lock());
