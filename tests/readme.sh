@@ -137,7 +137,7 @@ expect_report
 
 paste "cd ~/redis_lock"
 paste_block docs/install.md 4
-paste "redis-lock run nightly-report -- echo 'run by redis-lock'"
+paste "redis-lock run --uri redis://127.0.0.1 nightly-report -- echo 'run by redis-lock'"
 
 paste "xargs rm <build/install/install_manifest_dev.txt"
 paste "xargs rm <build/install/install_manifest_command.txt"
@@ -147,6 +147,6 @@ paste_block README.md 3
 expect_report
 paste_block README.md 4
 expect_report
-paste "redis-lock run nightly-report -- echo 'run by redis-lock'"
+paste "redis-lock run --uri redis://127.0.0.1 nightly-report -- echo 'run by redis-lock'"
 
 print_times

@@ -11,8 +11,31 @@ namespace {
 
 using ServerOfCommand = CommandTest;
 
+TEST_F(ServerOfCommand, HasNoDefault) {
+  program = "/usr/bin/env";
+  for (auto words : {Words{"run", name, "--", "true"},
+                     {"once", name, "--", "true"},
+                     {"list"},
+                     {"show", name},
+                     {"reset", name}}) {
+    words.insert(words.begin(), {"-u", "REDIS_URL", REDIS_LOCK_COMMAND});
+    EXPECT_EQ(status_of(words), 64);
+    EXPECT_THAT(err(), AllOf(HasSubstr("no server is given"),
+                             HasSubstr("export REDIS_URL=redis://127.0.0.1:6379\n")));
+  }
+}
+
+TEST_F(ServerOfCommand, IsNotTakenFromTheEnvironmentIfAnOptionIsEmpty) {
+  for (const std::string option : {"--uri", "--uri-file"}) {
+    for (const Words& options : {Words{option, ""}, Words{option + '='}}) {
+      EXPECT_EQ(status_of(run(options, "touch ran")), 64);
+      EXPECT_THAT(err(), StartsWith(option + ": must not be empty\n"));
+    }
+  }
+  EXPECT_FALSE(std::filesystem::exists(file("ran")));
+}
+
 TEST_F(ServerOfCommand, NamesTheSourceOfAWrongUri) {
-  EXPECT_EQ(status_of({"list", "--uri", ""}), 0) << "counts as not given";
   EXPECT_EQ(status_of({"list"}, ""), 64);
   EXPECT_THAT(err(), HasSubstr("REDIS_URL is empty"));
   EXPECT_EQ(status_of({"list"}, "gopher://x"), 64);
@@ -288,11 +311,6 @@ TEST_F(ServerOfCommand, LocksOnTheSameServerInsideACommand) {
   const std::string inner = std::string(REDIS_LOCK_COMMAND) + " run --wait 0 inner -- true";
   EXPECT_EQ(status_of(run({}, inner)), 1);
   EXPECT_THAT(err(), HasSubstr("\"inner\" is held by somebody"));
-}
-
-TEST_F(ServerOfCommand, HasNoDefaultInANestedCall) {
-  EXPECT_EQ(status_of(run({"--hide-url"}, std::string(REDIS_LOCK_COMMAND) + " list")), 64);
-  EXPECT_THAT(err(), HasSubstr("a nested redis-lock has no default server"));
 }
 
 TEST_F(ServerOfCommand, IsQuotedIfItRefusesARenewalOrARelease) {
