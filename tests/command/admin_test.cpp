@@ -71,6 +71,18 @@ TEST_F(OperatorCommand, ListsASortedTableOnATerminal) {
   EXPECT_EQ(terminal.exit_code(), 0);
 }
 
+TEST_F(OperatorCommand, PadsNoOtherRowForALongNameOrId) {
+  const std::string wide(500, 'w');
+  redis.string("MSET", "lock:a", "x", "lock:b", wide, "lock:" + wide, "x");
+  auto terminal = on_terminal({"list"});
+  EXPECT_TRUE(
+      terminal.shows("NAME  HOLDER  LEFT       KIND\r\n"
+                     "a     x       no expiry  lock\r\n"
+                     "b     " +
+                     wide + "  no expiry  lock\r\n" + wide + "  x       no expiry  lock\r\n"));
+  EXPECT_EQ(terminal.exit_code(), 0);
+}
+
 TEST_F(OperatorCommand, SortsItsListInAPipe) {
   std::string names, json;
   for (char letter = 'a'; letter <= 'z'; ++letter) {
