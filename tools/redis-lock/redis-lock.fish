@@ -47,7 +47,7 @@ __redis_lock_option $running -s w -l wait -xa $durations -d 'Give up after this 
 __redis_lock_option $running -s n -l no-wait -d 'Do not wait'
 __redis_lock_option $running -s E -l conflict-exit-code -x -d 'Exit status if another holder has the lock'
 __redis_lock_option $running -l expire -xa $durations -d 'How long the lock stays held after a crash'
-__redis_lock_option $running -l grace -xa $durations -d 'Time from SIGTERM to SIGKILL if the lock is lost'
+__redis_lock_option $running -l grace -xa $durations -d 'Time from SIGTERM to SIGKILL, and longest wait for the processes of a failed command'
 __redis_lock_option $running -l single-child -d 'Pass signals to the command only'
 __redis_lock_option $running -l fencing -d 'Take a fencing token'
 __redis_lock_option $running -l fence-prefix -x -d 'Prefix of the key that counts the tokens'

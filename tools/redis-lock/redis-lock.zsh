@@ -15,7 +15,7 @@ _redis-lock() {
     '(-w --wait -n --no-wait)'{-n,--no-wait}'[do not wait]'
     '(-E --conflict-exit-code)'{-E+,--conflict-exit-code=}'[exit status if another holder has the lock]:status: '
     "--expire=[how long the lock stays held after a crash]$duration"
-    "--grace=[time from SIGTERM to SIGKILL if the lock is lost]$duration"
+    "--grace=[time from SIGTERM to SIGKILL, and longest wait for the processes of a failed command]$duration"
     '--single-child[pass signals to the command only]'
     '--fencing[take a fencing token]'
     '--fence-prefix=[prefix of the key that counts the tokens]:prefix: '
