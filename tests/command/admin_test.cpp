@@ -91,10 +91,8 @@ TEST_F(OperatorCommand, SortsItsListInAPipe) {
     names += each + "\tx\tno expiry\tlock\n";
     json += each;
   }
-  for (const Words& words : {Words{"list"}, Words{"list", "--no-waiters"}}) {
-    EXPECT_EQ(status_of(words), 0);
-    EXPECT_EQ(out(), "NAME\tHOLDER\tLEFT\tKIND\n" + names);
-  }
+  EXPECT_EQ(status_of({"list"}), 0);
+  EXPECT_EQ(out(), "NAME\tHOLDER\tLEFT\tKIND\n" + names);
   EXPECT_EQ(status_of({"list", "--json"}), 0);
   EXPECT_TRUE(json_is("''.join(i['name'] for i in it) == '" + json + "'"));
 }
@@ -240,7 +238,7 @@ TEST_F(OperatorCommand, ShowsWhoHoldsALock) {
       out(),
       MatchesRegex(
           "name:    the-lock\nholder:  somebody\nleft:    [56][0-9]\\.[0-9] s\nwaiters: 0\n"));
-  EXPECT_EQ(status_of({"show", "--json", "--no-waiters", name}), 0);
+  EXPECT_EQ(status_of({"show", "--json", name}), 0);
   EXPECT_TRUE(json_is("it['holder'] == 'somebody' and it['waiters'] is None"));
 }
 

@@ -298,10 +298,8 @@ TEST_F(ServerOfCommand, ShowsNoPasswordToOtherUsers) {
 
 TEST_F(ServerOfCommand, HidesTheUrlOnlyIfAskedTo) {
   const std::string script = "echo url: $REDIS_URL";
-  for (const Words& options : {Words{}, Words{"--pass-url"}}) {
-    EXPECT_EQ(status_of(run(options, script)), 0);
-    EXPECT_EQ(out(), "url: " + server.uri() + "\n");
-  }
+  EXPECT_EQ(status_of(run({}, script)), 0);
+  EXPECT_EQ(out(), "url: " + server.uri() + "\n");
   EXPECT_EQ(status_of(run({"--hide-url"}, script)), 0);
   EXPECT_EQ(out(), "url:\n");
 }
