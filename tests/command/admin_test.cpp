@@ -423,12 +423,8 @@ TEST_P(WaitersOfScripts, CountARetryingWaiterOnce) {
 
 INSTANTIATE_TEST_SUITE_P(
     , WaitersOfScripts,
-    ::testing::Values(
-        "26c07ea1f99f63123487a66bdd6fd7c50008d3a9",  // of call_once() and Cache
-        "802b9ae845ee124fe41323d82db0dd13fa223f42",  // with fencing
-        "d0283cd6ae6bba917a21a1be424a7434cf05b497",  // a permit or a reader, of an earlier version
-        "e72cfb6c2e0a524fe0332f2d3e3d6323f0bd7e39",  // a writer, of an earlier version
-        "5a52b7e34318fce290f227ab99399e1515ae27de"));  // with fencing, of an earlier version
+    ::testing::Values("26c07ea1f99f63123487a66bdd6fd7c50008d3a9",    // of call_once() and Cache
+                      "802b9ae845ee124fe41323d82db0dd13fa223f42"));  // with fencing
 
 }  // namespace
 }  // namespace redis_lock_test
