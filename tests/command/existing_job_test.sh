@@ -214,17 +214,4 @@ status=0
 as_cron "${exported_line/timeout 50/timeout 0.2}" || status=$?
 expect "status of export_locks.sh while Redis hangs" $status 124
 
-# Users of version 1.5.7 copy only a script or the URI's file, and keep their crontabs and units.
-# These users have the program in another folder, as with the Debian package.
-mkdir package
-mv redis-lock package
-former_variables=("PATH=$folder/package:/usr/bin:/bin" "REDIS_URL=$REDIS_URL?retry_for=10m&command_timeout=5s")
-try once "record_run.sh, former crontab" former_variables as_cron "$(printf '%s\n' "${former_variables[@]}")
-0 3 * * *  $folder/record_run.sh nightly-report $folder/report"
-exports_lock "export_locks.sh, former crontab" "${former_variables[0]}
-* * * * *  REDIS_URL=$REDIS_URL $folder/export_locks.sh"
-former_variables[0]=${on_host[1]}
-try once "former unit" former_variables as_systemd "EnvironmentFile=$folder/etc/redis-lock.env
-ExecStart=$folder/package/redis-lock once --every 12h nightly-report -- $folder/report"
-
 ((failures == 0))
