@@ -338,6 +338,26 @@ TEST_F(OperatorCommand, EscapesNonAsciiNamesUnlessTheLocaleIsUtf8) {
   ::unsetenv("LC_ALL");
 }
 
+TEST_F(OperatorCommand, EscapesInvalidUtf8InAUtf8Locale) {
+  // An overlong form, a surrogate, a number beyond Unicode, and a character that is cut short.
+  redis.string("SET", "lock:\xc0\xaf-\xed\xa0\x80-\xf4\x90\x80\x80-\xe6\x97", "x");
+  ::setenv("LC_ALL", "C.UTF-8", 1);
+  EXPECT_EQ(status_of({"list"}), 0);
+  ::unsetenv("LC_ALL");
+  EXPECT_THAT(out(), HasSubstr(R"(\xc0\xaf-\xed\xa0\x80-\xf4\x90\x80\x80-\xe6\x97)"));
+}
+
+TEST_F(OperatorCommand, AlignsWideAndCombiningCharacters) {
+  const std::string wide = "\xe6\x97\xa5\xe6\x9c\xac", accented = "e\xcc\x81";
+  redis.string("MSET", "lock:" + wide, "x", "lock:" + accented, "x");
+  ::setenv("LC_ALL", "C.UTF-8", 1);
+  auto terminal = on_terminal({"list"});
+  ::unsetenv("LC_ALL");
+  EXPECT_TRUE(terminal.shows('\n' + accented + "     x "));
+  EXPECT_TRUE(terminal.shows('\n' + wide + "  x "));
+  EXPECT_EQ(terminal.exit_code(), 0);
+}
+
 TEST_F(OperatorCommand, ReportsThatItsOutputWasNotWritten) {
   held_by_somebody();
   for (const auto& words : std::vector<Words>{{"list"}, {"show", name}, {"list", "--json"}}) {

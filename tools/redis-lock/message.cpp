@@ -16,7 +16,9 @@
 #include <cstdio>
 #include <cstring>
 #include <ctime>
+#include <cwchar>
 #include <iostream>
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
@@ -33,29 +35,26 @@ bool locale_is_utf8() {
 
 struct Character {
   std::uint32_t code;
-  /// The number of bytes, or 0 if the text is not valid UTF-8.
+  /// The number of bytes.
   std::size_t size;
 };
 
-/// Decodes the first character of a non-empty UTF-8 text (RFC 3629).
-Character first_character(std::string_view text) {
-  const auto byte = [&](std::size_t i) { return static_cast<unsigned char>(text[i]); };
-  const auto lead = byte(0);
-  if (lead < 0x80) return {lead, 1};
-  const std::size_t size = lead >= 0xf0 ? 4 : lead >= 0xe0 ? 3 : 2;
-  if (lead < 0xc2 || lead > 0xf4 || text.size() < size) return {0, 0};
-  std::uint32_t code = lead & (0xffU >> (size + 1));
-  for (std::size_t i = 1; i < size; ++i) {
-    if ((byte(i) & 0xc0) != 0x80) return {0, 0};
-    code = (code << 6) | (byte(i) & 0x3fU);
-  }
-  constexpr std::array<std::uint32_t, 5> least{0, 0, 0x80, 0x800, 0x10000};
-  const bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
-  if (code < least[size] || is_surrogate || code > 0x10ffff) return {0, 0};
-  return {code, size};
+/// Decodes the first character of a non-empty text. Returns nothing for invalid UTF-8, and for any
+/// byte outside ASCII unless the locale is UTF-8.
+std::optional<Character> first_character(std::string_view text) {
+  const auto lead = static_cast<unsigned char>(text.front());
+  if (lead < 0x80) return Character{lead, 1};
+  if (!locale_is_utf8()) return std::nullopt;
+  wchar_t code = 0;
+  std::mbstate_t state{};
+  const auto size = std::mbrtowc(&code, text.data(), text.size(), &state);
+  // Errors are reported as huge sizes. glibc also decodes numbers beyond the end of Unicode.
+  if (size > text.size() || code > 0x10ffff) return std::nullopt;
+  return Character{static_cast<std::uint32_t>(code), size};
 }
 
 /// Returns whether a code point is invisible, or changes how other characters are displayed.
+/// iswprint() would pass some of these, such as U+202E, which reverses the direction of the text.
 bool is_control(std::uint32_t code) {
   return code < 0x20 || (code >= 0x7f && code <= 0x9f) || code == 0xad || code == 0x61c ||
          (code >= 0x200b && code <= 0x200f) || (code >= 0x2028 && code <= 0x202e) ||
@@ -173,9 +172,9 @@ void write_all(int descriptor, std::string_view text) {
 std::string printable(std::string_view text) {
   std::string safe;
   while (!text.empty()) {
-    auto [code, size] = first_character(text);
-    const bool is_shown = size > 0 && !is_control(code) && (code < 0x80 || locale_is_utf8());
-    if (size == 0) size = 1;
+    const auto character = first_character(text);
+    const bool is_shown = character && !is_control(character->code);
+    const auto size = character ? character->size : 1;
     for (const char c : text.substr(0, size)) {
       if (c == '\\') safe += '\\';
       if (is_shown) {
@@ -245,7 +244,12 @@ std::string seconds_text(std::chrono::milliseconds time) {
 
 std::size_t terminal_width(std::string_view text) {
   std::size_t width = 0;
-  for (const char c : text) width += (static_cast<unsigned char>(c) & 0xc0) != 0x80;
+  while (!text.empty()) {
+    const auto [code, size] = first_character(text).value_or(Character{'?', 1});
+    const int columns = ::wcwidth(static_cast<wchar_t>(code));
+    width += columns < 0 ? 1 : static_cast<std::size_t>(columns);  // -1 for an unknown character
+    text.remove_prefix(size);
+  }
   return width;
 }
 

@@ -30,7 +30,7 @@ void remember_credentials(const std::vector<std::string>& arguments);
 /// Formats a duration in seconds, rounded up to a tenth, as in "1.5 s".
 [[nodiscard]] std::string seconds_text(std::chrono::milliseconds time);
 
-/// Estimates how many terminal columns a result of printable() takes, by counting its characters.
+/// Returns how many terminal columns a result of printable() takes.
 [[nodiscard]] std::size_t terminal_width(std::string_view printable_text);
 
 /// Writes `message` to the standard error, without credentials. Never blocks, stops or kills the
