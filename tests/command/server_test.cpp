@@ -45,18 +45,16 @@ TEST_F(ServerOfCommand, NamesTheSourceOfAWrongUri) {
   EXPECT_EQ(status_of({"list", "--uri-file", folder}), 64);
   EXPECT_THAT(err(), HasSubstr("Is a directory"));
   EXPECT_EQ(status_of({"list", "--uri-file", "/dev/zero"}), 64);
-  EXPECT_THAT(err(), HasSubstr("64 KiB"));
+  EXPECT_THAT(err(), HasSubstr("larger than 1 MiB"));
 }
 
-TEST_F(ServerOfCommand, IsReadFromFilesWithVariousEncodingsAndLineEnds) {
-  std::string in_utf16;
-  for (const char letter : "\r\n" + server.uri() + "\r\n") in_utf16.append({letter, '\0'});
-  const auto swapped = '\0' + in_utf16.substr(0, in_utf16.size() - 1);
+TEST_F(ServerOfCommand, IsReadFromFilesAsLinuxAndWindowsSaveThem) {
   for (const auto& text :
        {server.uri(), server.uri() + "\nmore\n", server.uri() + "\r\n", "\n \r\n" + server.uri(),
         "\xef\xbb\xbf" + server.uri() + "\r\n", "REDIS_URL=" + server.uri() + "\n",
-        "export REDIS_URL='" + server.uri() + "'\nexport OTHER='1'\n", "\xff\xfe" + in_utf16,
-        "\xfe\xff" + swapped, in_utf16}) {
+        "export REDIS_URL='" + server.uri() + "'\nexport OTHER='1'\n",
+        "\xef\xbb\xbfREDIS_URL=\"" + server.uri() + "\"\r\nA=1\r\n",
+        "# caf\xe9\r" + server.uri() + "\r"}) {
     std::ofstream{file("uri")} << text;
     EXPECT_EQ(status_of({"list", "--uri-file", file("uri")}, "gopher://x"), 0)
         << ::testing::PrintToString(text) << err();
@@ -64,11 +62,20 @@ TEST_F(ServerOfCommand, IsReadFromFilesWithVariousEncodingsAndLineEnds) {
   EXPECT_EQ(status_of({"list"}, " \"" + server.uri() + "\"\r\n"), 0) << err();
 }
 
+TEST_F(ServerOfCommand, RefusesAFileInUtf16) {
+  std::string little_endian;
+  for (const char letter : "\n" + server.uri() + "\r\n") little_endian.append({letter, '\0'});
+  const auto big_endian = '\0' + little_endian.substr(0, little_endian.size() - 1);
+  for (const auto& text : {"\xff\xfe" + little_endian, "\xfe\xff" + big_endian, little_endian}) {
+    std::ofstream{file("uri")} << text;
+    EXPECT_EQ(status_of({"list", "--uri-file", file("uri")}), 64);
+    EXPECT_THAT(err(), HasSubstr("save the file as UTF-8"));
+  }
+}
+
 TEST_F(ServerOfCommand, IsReadFromAnEnvFile) {
   const auto uri = server.uri();
   const auto setting = "REDIS_URL=" + uri + "\n";
-  std::string in_utf16 = "\xff\xfe";
-  for (const char letter : "# a comment\r\nA=1\r\n" + setting) in_utf16.append({letter, '\0'});
   for (const auto& text :
        {"# it's a comment\n\n" + uri, "#REDIS_URL=gopher://x\n  # gopher://x\n" + setting,
         "A=1\nDATABASE_URL=gopher://x\nMY_REDIS_URL=x\nREDIS_URL_2=x\nB=\n" + setting + "C=3\n",
@@ -77,51 +84,48 @@ TEST_F(ServerOfCommand, IsReadFromAnEnvFile) {
         "KEY=\"one \\\"\nREDIS_URL=gopher://x\ngopher://x\n\"\n" + setting,
         "KEY='one\nREDIS_URL=gopher://x\\'\n" + setting,
         setting + "REDIS_URL='" + uri + "' # the same\n",
-        setting + "KEY='one\nREDIS_URL=gopher://x'\ngopher://x\n", in_utf16}) {
+        setting + "KEY='one\nREDIS_URL=gopher://x'\ngopher://x\n"}) {
     std::ofstream{file("env")} << text;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}, "gopher://x"), 0)
         << ::testing::PrintToString(text) << err();
   }
 }
 
-TEST_F(ServerOfCommand, SkipsLinesThatOnlyMentionTheVariable) {
-  for (const auto* line : {";REDIS_URL=old",
-                           " ; REDIS_URL=\"old",
-                           ";gopher://old",
-                           "// REDIS_URL=old",
-                           "echo \"REDIS_URL=$REDIS_URL\"",
-                           "echo $(date) REDIS_URL=$REDIS_URL >&2",
-                           "echo export REDIS_URL=x",
-                           "printf 'a; REDIS_URL=%s' x",
-                           "if [ \"$A\" = 1 ]; then echo REDIS_URL=x; fi",
-                           "A=1 env B=2 REDIS_URL=x true",
-                           "grep -q \"REDIS_URL=\" file",
-                           "NOTE=do not change REDIS_URL=x",
-                           "export A=1 B='-e REDIS_URL=x'",
-                           "ARGS=(REDIS_URL=x)",
-                           "A= \"REDIS_URL=x\"",
-                           "$ECHO \"REDIS_URL=x\"",
-                           "true # a; REDIS_URL=x",
-                           "\"$BIN/log\" REDIS_URL=x",
-                           "${BIN}/log REDIS_URL=x",
-                           "A=\"a; REDIS_URL=x\nb\"; echo REDIS_URL=x"}) {
+TEST_F(ServerOfCommand, SkipsCommentsAndLinesThatOnlyUseTheVariable) {
+  for (const auto* line :
+       {";REDIS_URL=old", " ; REDIS_URL=\"old", ";gopher://old", "CACHE=${REDIS_URL}",
+        "export CELERY_REDIS_URL=x", "echo \"$REDIS_URL\"", "grep -q \"NAME=\" file"}) {
     std::ofstream{file("env")} << line << "\nREDIS_URL=" << server.uri() << '\n' << line;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}, "gopher://x"), 0) << line << err();
   }
 }
 
-TEST_F(ServerOfCommand, RefusesAssignmentsThatOnlyAShellUnderstands) {
-  for (const auto* line :
-       {"REDIS_URL+=x", "echo \"REDIS_URL=\"; REDIS_URL=x", "true&&REDIS_URL=x",
-        "echo ' #'; REDIS_URL=x", "if true; then REDIS_URL=x; fi",
-        "case a in a) REDIS_URL=x;; esac", "f() { REDIS_URL=x; }; f", "declare -x REDIS_URL=x",
-        "> log 2>&1 REDIS_URL=x", "\\export REDIS_URL=x", "export A \"REDIS_URL=x\"",
-        "eval 'A=1; REDIS_URL=x'", "export $(echo REDIS_URL=x)",
-        "A=$(echo a b) B=a\\ b REDIS_URL=x", "A=${B:-one two} REDIS_URL=x",
-        "A=${B:-one ${C} three} REDIS_URL=x", "A='a\nb' REDIS_URL=x"}) {
+TEST_F(ServerOfCommand, RefusesAnyOtherLineThatMayAssignTheVariable) {
+  for (const auto* line : {"REDIS_URL+=x",
+                           "echo \"REDIS_URL=\"; REDIS_URL=x",
+                           "true&&REDIS_URL=x",
+                           "echo ' #'; REDIS_URL=x",
+                           "if true; then REDIS_URL=x; fi",
+                           "case a in a) REDIS_URL=x;; esac",
+                           "f() { REDIS_URL=x; }; f",
+                           "declare -x REDIS_URL=x",
+                           "> log 2>&1 REDIS_URL=x",
+                           "\\export REDIS_URL=x",
+                           "export A \"REDIS_URL=x\"",
+                           "eval 'A=1; REDIS_URL=x'",
+                           "export $(echo REDIS_URL=x)",
+                           "A=$(echo a b) B=a\\ b REDIS_URL=x",
+                           "A=${B:-one two} REDIS_URL=x",
+                           "A=${B:-one ${C} three} REDIS_URL=x",
+                           "A='a\nb' REDIS_URL=x",
+                           "echo REDIS_URL=x",
+                           "set REDIS_URL=x",
+                           "$env:REDIS_URL='x'",
+                           "MY_REDIS_URL=x REDIS_URL=x"}) {
     std::ofstream{file("env")} << "REDIS_URL=" << server.uri() << '\n' << line;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64) << line;
-    EXPECT_THAT(err(), HasSubstr("a shell would read")) << line;
+    EXPECT_THAT(err(), ::testing::ContainsRegex("line [23]: this is not a plain assignment"))
+        << line;
   }
 }
 
@@ -134,11 +138,12 @@ TEST_F(ServerOfCommand, QuotesNoLineOfItsFileInAnError) {
            {"REDIS_URL=" + server.uri() + "\nA=1\nexport REDIS_URL=s3cret", "more than once"},
            {server.uri() + "\rREDIS_URL=\r", "more than once"},
            {server.uri() + "\n" + server.uri("namespace=s3cret"), "more than once"},
-           {"REDIS_URL=" + server.uri("namespace=s3cret\\&db=1"), "a shell would read"},
-           {"REDIS_URL=" + server.uri("namespace=s3cret; export REDIS_URL"), "a shell would read"},
+           {"REDIS_URL=" + server.uri("namespace=s3cret\\&db=1"), "not a plain assignment"},
+           {"REDIS_URL=" + server.uri("namespace=s3cret; export REDIS_URL"),
+            "not a plain assignment"},
            {"REDIS_URL=" + server.uri() + "\n#" + std::string(70'000, '-') + "\nREDIS_URL=s3cret\n",
             "more than once"},
-           {"REDIS_URL=redis://127.0.0.1:1?namespace=$s3cret\n", "variables are not expanded"},
+           {"REDIS_URL='redis://127.0.0.1:1?namespace=$s3cret'\n", "variables are not expanded"},
            {"REDIS_URL=s3cret\n", "the scheme is missing"},
            {"https://s3cret/s3cret\n", "the scheme must be"},
            {"REDIS_URL=redis://s3cret/s3cret\n", "database must be a number"}}) {
@@ -153,7 +158,7 @@ TEST_F(ServerOfCommand, TakesCredentialsInAFileLiterally) {
   redis.command("ACL", "SETUSER", "ann", "on", ">" + password, "~*", "+@all");
   const auto uri = "unix://ann:" + password + '@' + server.endpoint().unix_socket;
   for (const auto& text : {"REDIS_URL=" + uri + "?db=1&retry_for=1s", uri + "\n'" + uri + "'\n",
-                           "A='; REDIS_URL=x' # REDIS_URL=x\nREDIS_URL=\"" + uri + '"'}) {
+                           "REDIS_URL=\"" + uri + '"'}) {
     std::ofstream{file("env")} << text;
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 0) << text << err();
   }

@@ -6,11 +6,11 @@
 
 namespace redis_lock_command {
 
-/// Reads the file of --uri-file, and returns the server that it names. The file may be a .env file.
-/// Uses the first line that is a URI, or that assigns one to REDIS_URL. Refuses the file if a later
-/// line gives REDIS_URL another value, because a shell would use that value. Also refuses two
-/// different bare URIs, and a line from which a shell would get another URI. The file may be a pipe
-/// that stays open: after the URI, only what has already arrived is read.
+/// Reads the file of --uri-file, and returns the server that it names. The file is UTF-8 text, in
+/// which a line is a URI, or assigns one to REDIS_URL as in a .env file. Refuses two different URIs,
+/// an assignment from which a shell would get another URI, and `REDIS_URL=` in any other line that
+/// is not a comment. The file may be a pipe that stays open: after the URI, only the lines that have
+/// already arrived are read.
 ///
 /// Throws std::invalid_argument, whose message names the file. It quotes no line, because the file
 /// may contain the secrets of other programs.
