@@ -39,7 +39,8 @@ struct HeldLock {
 /// masters, including new ones. If slots move during that time, it scans again, up to five times. A
 /// name that the library turned into a hash tag is returned as it was given to the Lock.
 ///
-/// If a server restarts or fails over during the scan, the call can miss locks without an error.
+/// After a lost connection, the scan of that server starts again. If the scan cannot be completed,
+/// for example because slots keep moving, the call throws Error.
 ///
 /// These keys are not listed:
 /// - other keys that are not strings;

@@ -122,12 +122,11 @@ class REDIS_LOCK_CAPABILITY("mutex") Semaphore : public BasicLock<detail::Single
   /// holders with a larger `permits` have taken more than this object allows. Throws Error.
   [[nodiscard]] std::size_t available();
 
-  /// Frees all permits whoever holds them, and wakes waiters, in one round trip. This is meant for
-  /// operators. Returns whether any permit was held. Throws Error. Unlike Lock::reset(), it can
-  /// also free a waiter that it has woken: see docs/errors.md, "When a reply is lost".
+  /// Frees all permits whoever holds them, and wakes waiters, in two round trips. This is meant for
+  /// operators. Returns whether any permit was held. Throws Error.
   using BasicLock::reset;
-  /// Frees all permits of `holder`, and wakes as many waiters, in one round trip. `holder` is an id
-  /// as holders() returns it. Returns whether it held any permit. Throws Error.
+  /// Frees all permits of `holder`, and wakes as many waiters, in two round trips. `holder` is an
+  /// id as holders() returns it. Returns whether it held any permit. Throws Error.
   bool reset(std::string_view holder);
 
  private:

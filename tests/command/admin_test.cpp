@@ -276,15 +276,14 @@ TEST_F(OperatorCommand, ResetsNothingWithoutConfirmation) {
   }
 }
 
-TEST_F(OperatorCommand, WarnsOfOtherApplicationsKeysBeforeItResetsAll) {
+TEST_F(OperatorCommand, SparesSetsThatItDoesNotListWhenItResetsAll) {
   redis.say("ZADD semaphore:mail 1 worker");
   for (const bool agrees : {false, true}) {
     auto terminal = on_terminal({"reset", "--all"});
-    ASSERT_TRUE(terminal.shows("also deletes other applications' keys"));
     ASSERT_TRUE(terminal.shows("Free all that `list` shows with the prefix \"lock:\"? [y/N]"));
     terminal.type(agrees ? "y\n" : "n\n");
     EXPECT_EQ(terminal.exit_code(), 1) << "no lock was held";
-    EXPECT_EQ(redis.exists("semaphore:mail"), !agrees);
+    EXPECT_TRUE(redis.exists("semaphore:mail"));
   }
 }
 

@@ -581,6 +581,51 @@ TEST_F(MovingSlot, HalfMovedIsListedAndReset) {
   EXPECT_EQ(waiter.integer("LLEN", signal_key), 0) << "a second signal was left";
 }
 
+TEST_F(MovingSlot, HalfMovedSharedLockAndSemaphoreAreReset) {
+  SharedLock shared{client, name, leased_for(60s)};
+  Semaphore permit{client, name, 1, leased_for(60s)};
+  shared.lock_shared();
+  permit.acquire();
+  begin();
+  EXPECT_TRUE(shared.reset());
+  EXPECT_TRUE(permit.reset());
+  for (const auto kind : {redis_lock::LockKind::reading, redis_lock::LockKind::permit})
+    EXPECT_THAT(redis_lock::holders(client, name, kind), ::testing::IsEmpty());
+  migration->finish();
+  migration.reset();
+  shared.unlock_shared();
+}
+
+TEST_F(OnCluster, ListingThrowsIfSlotsKeepMoving) {
+  const auto options = apart();
+  const auto lock_key = options.key_prefix + '{' + name + '}';
+  int count = 0;
+  const auto hold_another_lock = [&] {
+    fleet().redis(lock_key).command("SET", lock_key + std::to_string(++count), "id", "PX", 60'000);
+  };
+  // Each scan finds one new lock, and another slot moves meanwhile.
+  const auto move_slot = [&](const redis_lock::HeldLock&) {
+    const auto slot = (fleet().slot_of(lock_key) + count) % 16384;
+    fleet().migrate(slot, fleet().another_master(fleet().owner_of(slot)));
+    if (count < 20) hold_another_lock();
+  };
+  hold_another_lock();
+  EXPECT_THAT(
+      message_of<Error>([&] { redis_lock::held_locks(client, move_slot, options.key_prefix); }),
+      HasSubstr("may have missed locks"));
+}
+
+TEST_F(OnCluster, MultiLockTakesTwoNamesOfOneKeyOnce) {
+  const auto in_braces = '{' + name + '}';
+  redis_lock::MultiLock both{client, {in_braces, name, in_braces + "2"}};
+  ASSERT_EQ(both.size(), 2U);
+  EXPECT_EQ(&both.at(in_braces), &both.at(name));
+  EXPECT_THROW((void)both.at(name + "2"), std::out_of_range);
+  EXPECT_TRUE(both.try_lock());
+  EXPECT_EQ(value_of(key), both.at(in_braces).id());
+  EXPECT_EQ(redis_lock::MultiLock(Client{}, {in_braces, name}).size(), 2U) << "without a cluster";
+}
+
 TEST_F(MovingSlot, ListsAKeyThatMovesToAServerAlreadyScanned) {
   const auto options = apart();
   std::vector<std::unique_ptr<Lock>> held;

@@ -13,8 +13,7 @@ class BehindLossyProxy : public OnOwnServer {
     // Otherwise the lost reply would be NOSCRIPT, and the script would not have run.
     namespace detail = redis_lock::detail;
     for (const auto* script :
-         {&detail::release_script, &detail::extend_script, &detail::reset_script,
-          &detail::reset_holder_script, &detail::reset_set_script})
+         {&detail::release_script, &detail::extend_script, &detail::reset_script})
       redis.command("SCRIPT", "LOAD", script->text);
     connect(patient_client);
     connect(hasty_client);

@@ -24,7 +24,7 @@ class LostReply : public BehindLossyProxy {
   }
 
   /// Which reset frees the holder that follows the one with the id "old".
-  enum class FreesNextHolder { never, second_call, second_copy_too };
+  enum class FreesNextHolder { never, second_call };
 
   /// Checks `reset(client)` for a holder with the id "old" and a waiter, both in the role `kind`.
   template <class Reset>
@@ -36,7 +36,7 @@ class LostReply : public BehindLossyProxy {
     ASSERT_TRUE(servers.are_waiting(1));
     const auto patient_reset = [&] { return reset(patient_client); };
     (void)result_of_retry("EVALSHA", patient_reset, [&] { EXPECT_TRUE(wait.get()); });
-    EXPECT_EQ(next.release() == errc::lease_lost, frees == FreesNextHolder::second_copy_too);
+    EXPECT_FALSE(next.release());
     EXPECT_EQ(old.release(), errc::lease_lost);
 
     old.acquire();
@@ -233,13 +233,13 @@ TEST_F(LostReply, ToTheResetOfAHolder) {
 }
 
 TEST_F(LostReply, ToTheResetOfAnotherClass) {
-  expect_reset(Role::writer, FreesNextHolder::second_copy_too, [this](const Client& client) {
+  expect_reset(Role::writer, FreesNextHolder::second_call, [this](const Client& client) {
     return SharedLock{client, name}.reset();
   });
-  expect_reset(Role::permit, FreesNextHolder::second_copy_too, [this](const Client& client) {
+  expect_reset(Role::permit, FreesNextHolder::second_call, [this](const Client& client) {
     return Semaphore{client, name, 1}.reset();
   });
-  expect_reset(Role::lock, FreesNextHolder::second_copy_too,
+  expect_reset(Role::lock, FreesNextHolder::second_call,
                [](const Client& client) { return redis_lock::reset_all(client); });
 }
 
@@ -251,7 +251,7 @@ TEST_F(LostReply, ToTheResetOfAQuorumLock) {
   nodes.command("SET", key, "old");
   proxies.each([](Proxy& each) {
     each.inject("EVAL", Fault::lose_reply);
-    each.hold(2);
+    each.hold(3);  // after the GET and the first EVAL
   });
   auto result = in_background([&] { return lock.reset(); });
   // The reset need not wait for the last node.
@@ -265,7 +265,7 @@ TEST_F(LostReply, ToTheResetOfAQuorumLock) {
     each.deliver_held();
   });
   (void)result.get();
-  EXPECT_NE(lock.owner(), "next");
+  EXPECT_EQ(lock.owner(), "next");
 }
 
 TEST_F(LostReply, ToTheResetOfAMarker) {

@@ -277,6 +277,41 @@ TEST_F(QuorumFault, OfAMajorityIsReportedAndLeavesNoKey) {
   EXPECT_TRUE(eventually([&] { return lock.try_lock(error); }));
 }
 
+TEST_F(QuorumFault, QueryThrowsIfTheResultDependsOnANodeThatIsDown) {
+  QuorumLock lock{nodes.clients(brief_retry), name};
+  nodes.server(2).kill();
+  EXPECT_FALSE(lock.locked());
+  nodes.redis(0).command("SET", key, "holder");
+  EXPECT_EQ(error_of([&] { return lock.locked(); }), errc::connection_failed);
+  nodes.redis(1).command("SET", key, "rival");
+  EXPECT_THAT(message_of([&] { return lock.owner(); }), HasSubstr("1 of 3 nodes did not answer"));
+  nodes.redis(1).command("SET", key, "holder");
+  EXPECT_EQ(lock.owner(), "holder");
+}
+
+TEST_F(QuorumFault, UndecidedQueryReadsTheWorkingNodesAgain) {
+  QuorumLock lock{clients, name};
+  nodes.server(2).kill();
+  nodes.redis(0).command("SET", key, "holder");
+  auto owner = in_background([&] { return lock.owner(); });
+  EXPECT_TRUE(eventually([this] { return nodes.redis(1).calls_of("get") > 0; }));
+  nodes.redis(1).command("SET", key, "holder");
+  EXPECT_EQ(owner.get(), "holder");
+}
+
+TEST_F(QuorumFault, ResetFreesTheIdOfEachNodeEvenWithoutAMajority) {
+  QuorumLock lock{nodes.clients(brief_retry), name};
+  nodes.server(2).kill();
+  nodes.redis(0).command("SET", key, "one");
+  nodes.redis(1).command("SET", key, "another");
+  EXPECT_TRUE(lock.reset());
+  EXPECT_FALSE(nodes.redis(0).exists(key) || nodes.redis(1).exists(key));
+  nodes.server(1).kill();
+  nodes.redis(0).command("SET", key, "one");
+  EXPECT_EQ(error_of([&] { return lock.reset(); }), errc::connection_failed);
+  EXPECT_TRUE(eventually([this] { return !nodes.redis(0).exists(key); }));
+}
+
 /// Nodes of which the last one, or all, are far away.
 class QuorumFarNode : public QuorumFault {
  protected:
@@ -453,7 +488,7 @@ TEST_F(QuorumNodeStatus, KeepsARefusalOfWritesAfterARead) {
   ASSERT_TRUE(eventually([&] { return lock.nodes()[1].reason.find("OOM") != std::string::npos; }));
   const auto before = lock.nodes()[1];
   nodes.server(2).kill();  // so that owner() waits for the reply of the second node
-  (void)lock.owner();
+  EXPECT_EQ(error_of([&] { return lock.owner(); }), errc::connection_failed);
   const auto after = lock.nodes()[1];
   EXPECT_FALSE(after.works);
   EXPECT_LT(after.failing_since - before.failing_since, 5ms);
@@ -472,7 +507,7 @@ TEST_F(QuorumNodeStatus, KeepsARefusalOfScriptsAfterARead) {
     return plain.calls_of("pttl") > 0;
   }));
   nodes.server(2).kill();  // so that owner() waits for the reply of the second node
-  (void)lock.owner();
+  EXPECT_EQ(error_of([&] { return lock.owner(); }), errc::connection_failed);
   EXPECT_TRUE(eventually([&] {
     const auto reason = lock.nodes()[1].reason;
     return reason.find("asking for a lock: ERR unknown command") != std::string::npos;

@@ -1,4 +1,5 @@
-// One reset of a Lock frees at most one acquisition, whichever of its commands is lost or late.
+// One reset frees only those who held the lock before it, whichever of its commands is lost or
+// late.
 
 #include "lost_reply.hpp"
 
@@ -71,37 +72,34 @@ TEST_F(ResetOfALock, SignalsAFreeLockAfterALostRequest) {
   EXPECT_EQ(redis.integer("LLEN", servers.signal()), 1);
 }
 
-TEST_F(ResetOfALock, FreesAHolderThatHasTakenOverSinceTheRead) {
+TEST_F(ResetOfALock, SparesAHolderThatHasTakenOverSinceTheRead) {
   redis.command("SET", key, "first");
   auto result = reset_until_first_script();
   redis.command("SET", key, "second");
   proxy.deliver_held();
-  EXPECT_TRUE(result.get());
-  EXPECT_FALSE(redis.exists(key));
+  EXPECT_FALSE(result.get());
+  EXPECT_EQ(redis.string("GET", key), "second");
 }
 
-TEST_F(ResetOfALock, DoesNotRepeatTheScriptThatFreesAnyHolder) {
-  redis.command("SET", key, "first");
+TEST_F(ResetOfALock, SparesTheNextHolderOfALockThatWasFree) {
   auto result = reset_until_first_script();
-  redis.command("SET", key, "second");
-  proxy.inject("EVALSHA", Fault::lose_reply);
-  proxy.refuse_connections();
+  redis.command("SET", key, "next");
   proxy.deliver_held();
-  EXPECT_TRUE(eventually([this] { return !redis.exists(key); }));
-  redis.command("SET", key, "third");
-  proxy.refuse_connections(false);
   EXPECT_FALSE(result.get());
-  EXPECT_EQ(redis.string("GET", key), "third");
+  EXPECT_EQ(redis.string("GET", key), "next");
 }
 
-TEST_F(ResetOfALock, FreesNothingWhileTheScriptThatFreesAnyHolderCanStillRun) {
+TEST_F(ResetOfALock, OverABorrowedConnectionSparesTheNextHolder) {
   redis.command("SET", key, "first");
-  auto result = reset_until_first_script();
-  redis.command("SET", key, "first\x1fkept");
-  proxy.inject("EVALSHA", Fault::lose_request);
+  const auto context = connect_to_lend(proxy.endpoint());
+  Lock borrowed{context.get(), name, leased_for(60s)};
+  proxy.hold("EVALSHA");
+  auto result = in_background([&] { return borrowed.reset(); });
+  ASSERT_TRUE(eventually([this] { return proxy.holds(); }));
+  redis.command("SET", key, "next");
   proxy.deliver_held();
   EXPECT_FALSE(result.get());
-  EXPECT_TRUE(redis.exists(key)) << "the lost script would free the next holder too";
+  EXPECT_EQ(redis.string("GET", key), "next");
 }
 
 TEST_F(ResetOfALock, NeedsNoFurtherRightAfterALostReply) {
@@ -135,6 +133,109 @@ TEST_F(ResetOfALock, SparesTheNextHolderIfItsFirstCopyRunsLate) {
   proxy.deliver_held();
   EXPECT_TRUE(eventually([&] { return redis.calls_of("evalsha") > scripts; }));
   EXPECT_EQ(redis.string("GET", key), "next");
+}
+
+class ResetOfASharedLock : public BehindLossyProxy {
+ protected:
+  /// Calls `reset` while a writer waits for a crashed reader. The retry follows when that writer
+  /// has the lock, under the id that the reset has read in the writer gate.
+  template <class Reset>
+  void expect_writer_to_keep_the_lock(const Reset& reset) {
+    redis.command("ZADD", "shared-lock-readers:" + name, "9e15", "worker");
+    LockActor writer{Role::writer, direct_client, name,
+                     with(&Options::id, "worker", leased_for(60s))};
+    auto wait = writer.start_try_for(patience);
+    ASSERT_TRUE(eventually([this] { return redis.exists("shared-lock:" + name); }));
+    (void)result_of_retry("EVALSHA", reset, [&] { EXPECT_TRUE(wait.get()); });
+    EXPECT_FALSE(writer.release());
+  }
+
+  SharedLock lock{patient_client, name};
+};
+
+TEST_F(ResetOfASharedLock, SparesTheWriterThatWasWaitingForTheReaders) {
+  expect_writer_to_keep_the_lock([this] { return lock.reset(); });
+  expect_writer_to_keep_the_lock([this] { return lock.reset("worker"); });
+  expect_writer_to_keep_the_lock([this] { return redis_lock::reset_all(patient_client); });
+}
+
+TEST_F(ResetOfASharedLock, SparesAWokenReaderWithTheNameOfTheWriter) {
+  redis.command("SET", "shared-lock:" + name, "worker");
+  LockActor reader{Role::reader, direct_client, name,
+                   with(&Options::id, "worker", leased_for(60s))};
+  auto wait = reader.start_try_for(patience);
+  ASSERT_TRUE(servers.are_waiting(1));
+  const auto reset = [this] { return lock.reset("worker"); };
+  (void)result_of_retry("EVALSHA", reset, [&] { EXPECT_TRUE(wait.get()); });
+  EXPECT_FALSE(reader.release());
+}
+
+class ResetOfAll : public BehindLossyProxy {
+ protected:
+  static constexpr std::size_t many = 5000;
+
+  /// Sets the keys of `many` locks, for which a scan needs several pages.
+  void hold_many_locks() {
+    redis.command("EVAL", "for i = 1, ARGV[1] do redis.call('SET', 'lock:' .. i, 'id') end", 0,
+                  std::to_string(many));
+  }
+  [[nodiscard]] std::size_t reset_all() const { return redis_lock::reset_all(patient_client); }
+};
+
+TEST_F(ResetOfAll, FreesNothingUntilItHasReadAllHoldersAndWorksInBatches) {
+  hold_many_locks();
+  proxy.forget_commands();
+  const auto round_trips = proxy.round_trips();
+  EXPECT_EQ(reset_all(), many);
+  EXPECT_LT(proxy.round_trips() - round_trips, 100);
+  const auto commands = proxy.commands();
+  const auto is_script = [](const Command& command) { return command.front() == "EVALSHA"; };
+  EXPECT_TRUE(std::all_of(std::find_if(commands.begin(), commands.end(), is_script), commands.end(),
+                          is_script));
+}
+
+TEST_F(ResetOfAll, CountsOnlyTheLocksThatItHasFreed) {
+  for (const auto* each : {"lock:crashed", "lock:released", "lock:passed on"})
+    redis.command("SET", each, "id");
+  proxy.hold("EVALSHA");
+  auto count = in_background([this] { return reset_all(); });
+  ASSERT_TRUE(eventually([this] { return proxy.holds(); }));
+  redis.command("DEL", "lock:released");
+  redis.command("SET", "lock:passed on", "next");
+  proxy.deliver_held();
+  EXPECT_EQ(count.get(), 1U);
+  EXPECT_EQ(redis.string("GET", "lock:passed on"), "next");
+}
+
+TEST_F(ResetOfAll, DoesNotListTheHoldersOfAFormerMaster) {
+  const RedisServer successor;
+  Redis at_successor{successor.endpoint()};
+  redis.command("SET", key, "earlier");
+  at_successor.command("SET", key, "crashed");
+  redis.command("REPLICAOF", "127.0.0.1", 0);
+  proxy.lead_to(successor.endpoint());
+  EXPECT_EQ(reset_all(), 1U);
+  EXPECT_FALSE(at_successor.exists(key));
+}
+
+TEST_F(ResetOfAll, StartsItsScanAgainOnANewConnection) {
+  hold_many_locks();
+  proxy.forget_commands();
+  proxy.inject("SCAN", Fault::lose_reply, 1, 2);
+  EXPECT_EQ(reset_all(), many);
+  std::vector<std::string> cursors;
+  for (const auto& command : proxy.commands()) {
+    if (command.front() == "SCAN") cursors.push_back(command.at(1));
+  }
+  EXPECT_EQ(cursors.at(3), "0") << "the new connection may lead to another server process";
+}
+
+TEST_F(ResetOfAll, FreesWhatItHasFoundBeforeItsScanFails) {
+  hold_many_locks();
+  proxy.inject("SCAN", Fault::lose_reply, 2, 1);
+  EXPECT_EQ(error_of([this] { return redis_lock::reset_all(hasty_client); }),
+            errc::connection_failed);
+  EXPECT_LT(redis_lock::held_locks(direct_client).size(), many);
 }
 
 }  // namespace

@@ -30,6 +30,7 @@
 #include <redis_lock/detail/pool/operation_runner.hpp>
 #include <redis_lock/detail/pool/release_outbox.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/detail/protocol/reset.hpp>
 #include <redis_lock/redis_lock.hpp>
 
 #include "check.hpp"
@@ -165,9 +166,10 @@ void ask(ScriptedServer& server, std::string_view) {
       (void)script_result_of(reply);
     });
     attempt([&] { (void)owner(connection, keys.lock); });
-    attempt([&] { reset(connection, keys, "1000"); });
-    attempt([&] { (void)was_held(reset_each(connection, {keys}, "1000").front()); });
-    attempt([&] { reset(connection, keys, "1000", id); });
+    for (const auto& each : {keys, keys_of("n", {}, Keys::Kind::writing)}) {
+      attempt(
+          [&] { (void)reset_holders(connection, each, list_holders(connection, each), "1000"); });
+    }
   });
   check_returned(*context);
 }

@@ -295,7 +295,7 @@ TEST_F(Rights, OfOperatorsFreeSingleHolders) {
     EXPECT_TRUE(SharedLock(client, "x").reset());
   };
   EXPECT_EQ(first_error(all, reset_holders), "");
-  for (const auto* right : {"+zrem", "+exists"})
+  for (const auto* right : {"+time", "+zrange", "+zcard", "+zrem"})
     EXPECT_NE(first_error(without(right, all), reset_holders), "") << "without " << right;
 }
 

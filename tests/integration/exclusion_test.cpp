@@ -260,7 +260,6 @@ TEST_P(SetInRedis, KeepsEachHolderUntilItsLeaseHasEnded) {
   expect_to_remove_only_expired_ids(keys.lock, [&] { extend(own_id, 1h); });
   expect_to_remove_only_expired_ids(keys.lock, [&] { release(own_id); });
   expect_to_remove_only_expired_ids(keys.lock, [&] { probe(ProbeMode::inspect); });
-  expect_to_remove_only_expired_ids(keys.lock, [&] { reset(own_id); });
 }
 
 TEST_P(SetInRedis, KeepsTheLeasesOfOthersWhateverOneHolderDoes) {

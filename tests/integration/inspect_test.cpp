@@ -97,6 +97,27 @@ TEST_F(HeldLocks, OmitWhatTheUserMayNotSee) {
   EXPECT_EQ(redis_lock::held_locks(client).size(), 2U);
 }
 
+TEST_F(HeldLocks, AreAllThatAResetRemoves) {
+  for (const auto* key : {"semaphore:scores", "shared-lock-readers:scores"}) {
+    redis.command("ZADD", key, 10, "ann");
+    EXPECT_EQ(redis_lock::reset_all(client), 0U);
+    redis.command("ZADD", key, "9e15", "holder");
+    EXPECT_EQ(redis_lock::reset_all(client), 1U);
+    EXPECT_EQ(redis.integer("ZCARD", key), 1);
+    EXPECT_EQ(redis.string("ZSCORE", key, "ann"), "10");
+  }
+}
+
+TEST_F(HeldLocks, AreResetAsFarAsTheUserMayBeforeTheError) {
+  for (const auto* rights : {"~lock:*", "~lock:held"}) {
+    const auto limited = client_with({"resetkeys", rights, "~lock-signal:held", "+@all"});
+    for (int i = 0; i < 20; ++i) redis.command("SET", "lock:" + std::to_string(i), "id");
+    EXPECT_THAT(message_of<Error>([&] { return redis_lock::reset_all(limited); }),
+                HasSubstr("NOPERM"));
+    EXPECT_FALSE(redis.exists("lock:held"));
+  }
+}
+
 TEST(HeldLocksOneByOne, AreReportedOnceThoughScanRepeatsAKey) {
   const FakeServer server{FakeServer::each_command([](const Command& command) -> std::string {
     if (command.front() == "SCAN" && command[1] == "0")

@@ -6,10 +6,12 @@
 #include <string>
 #include <vector>
 
+#include <redis_lock/detail/net/borrowed_connection.hpp>
 #include <redis_lock/detail/protocol/acquire_attempt.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
+#include <redis_lock/detail/protocol/reset.hpp>
 
 #include "shared_types.hpp"
 
@@ -46,7 +48,7 @@ class LockCalls : public ::testing::TestWithParam<Variant> {
  protected:
   static constexpr milliseconds signal_lifetime = 7min;
 
-  explicit LockCalls(const std::string& uri = test_uri()) : redis(uri) {}
+  explicit LockCalls(const std::string& uri = test_uri()) : redis(uri), uri_(uri) {}
 
   /// Returns the reply to an attempt. With no_expiry, the attempt requests no lease.
   Reply attempt(const std::string& id, milliseconds lease = 1h,
@@ -85,7 +87,10 @@ class LockCalls : public ::testing::TestWithParam<Variant> {
   }
   /// Returns whether anything was freed.
   bool reset(std::optional<std::string_view> holder = {}) {
-    return integer_in(send(detail::reset_call(keys, signal_expire, holder))) == 1;
+    const auto context = connect_to_lend(redis_lock::Endpoint::parse(uri_));
+    detail::BorrowedConnection link{*context};
+    std::optional<detail::ListedHolders> listed;
+    return detail::reset(link, keys, signal_expire, holder, listed);
   }
   Reply probe(ProbeMode mode) {
     return send(
@@ -154,6 +159,7 @@ class LockCalls : public ::testing::TestWithParam<Variant> {
   const std::string own_id = "worker\x1f" + std::string(32, 'a');
 
  private:
+  const std::string uri_;
   [[nodiscard]] static std::string text_of(milliseconds time) {
     return time == redis_lock::no_expiry ? "" : std::to_string(time.count());
   }

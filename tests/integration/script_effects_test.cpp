@@ -215,33 +215,35 @@ TEST_F(ScriptEffects, OfExtendingALockEvenInItsLastMillisecond) {
 
 TEST_F(ScriptEffects, OfResettingALock) {
   use(detail::reset_script, "lock signal");
-  expect("lock=you@500 signal=[3]@9", "77", "1", "signal=[1]@77");
-  expect("lock=", "77", "1", "signal=[1]@77");
-  expect("", "77", "0", "signal=[1]@77");
-  expect_no_change("lock=[1] signal=[3]@9", "77", "-WRONGTYPE");
+  for (const std::string id : {"me", "me~kept"})
+    expect("signal=[3]@9 lock=" + id + "@500", "77 holder me", "1", "signal=[1]@77");
+  expect("lock=", "77 holder -", "1", "signal=[1]@77");
+  for (const auto* const arguments : {"77 holder me", "77 - -"}) {
+    expect("", arguments, "0", "signal=[1]@77");
+    for (const auto* const keys :
+         {"lock=you@500 signal=[3]@9", "lock=m~kepte", "lock=", "lock=men"})
+      expect_no_change(keys, arguments, "0");
+    expect_no_change("lock=[1] signal=[3]@9", arguments, "-WRONGTYPE");
+  }
 }
 
-TEST_F(ScriptEffects, OfResettingOneHolder) {
-  const std::string id = "me~0123456789abcdef0123456789abcdef";
-  use(detail::reset_holder_script, "lock signal");
-  for (const auto& holder : {std::string{"me"}, std::string{"me~kept"}, id, id + "~kept"})
-    expect("signal=[3]@9 lock=" + holder, "me 77 -", "1", "signal=[1]@77");
-  expect("lock=" + id + "@500", id + " 77 -", "1", "signal=[1]@77");
-  for (const auto* const keys : {"lock=you@500 signal=[3]@9", "lock=m~kepte", ""})
-    expect_no_change(keys, "me 77 -", "0");
+TEST_F(ScriptEffects, OfResettingPermits) {
+  use(detail::reset_script, "set signal");
+  expect("set={old:-1,me:0,a:0,you~kept:50,b:900}@900 signal=[1]@9", "77 permits - me you gone",
+         "1", "set={old:-1,a:0,b:900}@900 signal=[3]@77");
+  expect("set={me:50}@50", "77 permits - me", "1", "signal=[1]@77");
+  expect_no_change("set={b:900}@900", "77 permits - me", "0");
+}
 
-  use(detail::reset_holder_script, "set signal");
-  expect("set={old:-1,me:0,a:0," + id + ":50,b:900}@900 signal=[1]@9", "me 77 set", "1",
-         "set={a:0,b:900}@900 signal=[3]@77");
-  expect("set={me:50}@50", "me 77 set", "1", "signal=[1]@77");
-  expect("set={me:-1,b:900}@900", "me 77 set", "0", "set={b:900}@900");
-
-  use(detail::reset_holder_script, "set drained gate");
-  expect("set={me:50," + id + ":60}@60 gate=w@30 drained=[3]@9", "me 77 set", "1",
+TEST_F(ScriptEffects, OfResettingASharedLock) {
+  use(detail::reset_script, "gate signal set drained");
+  expect("gate=w@30 drained=[5]@9", "77 holder w", "1", "signal=[1]@77 drained=[1]@77");
+  expect("set={a:50,b:900}@900 signal=[5]@9", "77 - - a b", "1", "signal=[1]@77");
+  expect("set={a:50}@50 gate=w@30", "77 waiter w a", "1", "signal=[1]@77 drained=[1]@77");
+  expect_no_change("gate=w@30", "77 waiter w a", "0");
+  expect("set={a:50,b:60}@60 gate=w@30 drained=[3]@9", "77 - - a b", "1",
          "gate=w@30 drained=[1]@77");
-  expect("set={me:50,b:900}@900 gate=w@30", "me 77 set", "1", "set={b:900}@900 gate=w@30");
-  expect("set={me:50}@50", "me 77 set", "1", "");
-  expect_no_change("gate=me@30", "me 77 set", "0");
+  expect("set={a:50,b:900}@900 gate=w@30", "77 - - a", "1", "set={b:900}@900 gate=w@30");
 }
 
 TEST_F(ScriptEffects, OfProbingALock) {
@@ -442,17 +444,7 @@ TEST_F(ScriptEffects, OfAcquiringAWriteLock) {
   expect("signal=[2]@9", "me 5000 -", "{1,5000}", "gate=me@5000");
 }
 
-TEST_F(ScriptEffects, OfResettingAndCountingASet) {
-  use(detail::reset_set_script, "set signal");
-  expect("set={old:-1,a:0,b:900}@900 signal=[5]@9", "77", "1", "signal=[2]@77");
-  expect("set={a:50}@50", "77", "1", "signal=[1]@77");
-  expect("set={old:-1} signal=[5]@9", "77", "0", "");
-
-  use(detail::reset_set_script, "set signal gate drained");
-  for (const auto* const before : {"set={a:50,b:900}@900 signal=[5]@9", "gate=w@30 drained=[5]@9"})
-    expect(before, "77", "1", "signal=[1]@77 drained=[1]@77");
-  expect("set={old:-1}", "77", "0", "signal=[1]@77 drained=[1]@77");
-
+TEST_F(ScriptEffects, OfCountingASet) {
   use(detail::count_script, "set");
   expect_no_change("set={old:-1,a:0,b:900000}@900000", "", "2");
   expect_no_change("", "", "0");

@@ -60,7 +60,7 @@ TEST_F(OnTheWire, OnlyScriptsThatTheServerDoesNotKnowAreSentAsText) {
   add_call(commands, {&count_script, {"semaphore:n"}, {}});
   add_call(commands, {&extend_script, {"lock:n"}, {"id", "1000"}});
   commands.add({"EVAL", "return redis.error_reply('NOSCRIPT of the user')", "0"});
-  add_call(commands, {&reset_script, {"lock:n", "lock-signal:n"}, {"1000"}});
+  add_call(commands, {&reset_script, {"lock:n", "lock-signal:n"}, {"1000", "holder", "id"}});
   Replies replies;
   const auto sent = sent_by([&] {
     const auto connector = std::make_shared<Connector>(redis_lock::Endpoint::parse(proxy.uri()),

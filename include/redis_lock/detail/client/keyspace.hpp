@@ -1,7 +1,6 @@
 #pragma once
 
-// Finds all locks in a keyspace: decides which keys are locks, scans the servers for them, and
-// frees them for reset_all().
+// Finds all locks in a keyspace: decides which keys are locks, and scans the servers for them.
 
 #include <algorithm>
 #include <array>
@@ -16,10 +15,10 @@
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/pool/topology.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/error_messages.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
-#include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
@@ -121,33 +120,21 @@ struct MovedKey {
   Reply reply;
 };
 
-/// Frees a lock whose keys are split between two servers during a slot migration. No script can
-/// access all of the keys then, so this sends separate commands, which are redirected one by one.
-/// Returns a reply like that of the reset script: 1 if the lock was held, 0 if not, or an error.
-/// `signal_expire` is the lifetime in milliseconds of a signal that wakes a waiter.
-template <class Link>
-[[nodiscard]] Reply reset_split_keys(Link& link, const Keys& keys, std::string_view signal_expire) {
-  const auto* const count = keys.uses_sorted_set() ? "ZCARD" : "GET";
-  auto held = send_command(link, Commands{}.add({count, keys.lock}));
-  if (held.is_error()) return held;
-  Commands commands;
-  commands.add({"DEL", keys.lock});
-  if (!keys.opposite_holders_key.empty()) commands.add({"DEL", keys.opposite_holders_key});
-  for (const auto* signal : {&keys.signal, &keys.readers_gone_signal}) {
-    if (!signal->empty()) add_signal(commands, *signal, signal_expire);
-  }
-  for (const auto& reply : link.exchange(commands)) expect_no_error(reply);
-  const bool is_freed = keys.uses_sorted_set() ? held.integer > 0 : !held.is_nil();
-  return {Reply::Kind::integer, is_freed ? 1 : 0};
+/// Returns the server's own list of its slots, from CLUSTER NODES. Returns nothing if the user is
+/// not permitted to run that command. The list is never outdated, unlike a slot map from another
+/// node, and it also shows a migration, of which only the two servers involved know.
+[[nodiscard]] inline std::optional<std::string> own_slots(Connection& connection) {
+  const auto nodes = send_command(connection, Commands{}.add({"CLUSTER", "NODES"}));
+  // The slots follow the state of the link, in the line with the flag "myself".
+  const auto begin = nodes.text.find("connected", nodes.text.find("myself"));
+  if (nodes.is_error() || begin == std::string::npos) return std::nullopt;
+  return nodes.text.substr(begin, nodes.text.find('\n', begin) - begin);
 }
 
-/// Returns whether the server is migrating or importing a slot. During a migration, keys move one
-/// by one while the slot map stays the same, and only the two servers involved know of it. Returns
-/// false if the user is not permitted to run CLUSTER NODES.
-[[nodiscard]] inline bool is_migrating_slot(Connection& connection) {
-  const auto nodes = send_command(connection, Commands{}.add({"CLUSTER", "NODES"}));
+/// Returns whether a server with this result of own_slots() may be migrating or importing a slot.
+[[nodiscard]] inline bool may_be_migrating(const std::optional<std::string>& slots) {
   // "[77->-<id>]" is a slot that is migrating away, and "[93-<-<id>]" one that is being imported.
-  return !nodes.is_error() && (contains_text(nodes, "->-") || contains_text(nodes, "-<-"));
+  return !slots || slots->find('[') != std::string::npos;
 }
 
 /// The result of one SCAN command.
@@ -212,10 +199,14 @@ template <class Link>
 /// batch in one exchange, and adds keys that have migrated to `moved_keys`. Each of those is passed
 /// to `visit` again afterwards, on its new server.
 ///
-/// A scan can miss keys that move. So the slot map is fetched before and after the scan, and if it
-/// has changed, the scan is repeated, up to `most_walks` scans in all. The scan is also repeated
-/// once if a slot is migrating: the second scan finds a key that moved during the first, and the
-/// first found any key that moves later. So `visit` may see a key more than once.
+/// A scan can miss keys that move. So the slot map and each master's own_slots() are fetched before
+/// and after the scan, and if they have changed, the scan is repeated. After `most_walks` scans in
+/// all, the function throws. The scan is also repeated once if a slot is migrating: the second scan
+/// finds a key that moved during the first, and the first found any key that moves later.
+///
+/// A cursor is valid only in the server process that has returned it, and a new connection may lead
+/// to another process. So after a failure, the scan of that server starts again. For all these
+/// reasons, `visit` may see a key more than once.
 template <class Visit>
 void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& locks,
                     const Visit& visit) {
@@ -231,24 +222,35 @@ void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& 
   };
   auto prefixes = locks.prefixes_to_scan();
   for (auto& prefix : prefixes) prefix = in_namespace(client.endpoint(), prefix);
-  const auto is_open = [&](Slot slot) {
-    return client.is_cluster() && perform(slot, is_migrating_slot);
+  const auto own_slots_of = [&](const std::vector<Slot>& servers) {
+    std::vector<std::optional<std::string>> all;
+    if (!client.is_cluster()) return all;
+    for (const auto server : servers) all.push_back(perform(server, own_slots));
+    return all;
   };
   auto slot_map = perform(0, fetch_slot_map);
   for (int walk = 1; walk <= most_walks; ++walk) {
     const auto servers = slot_map.one_slot_per_master();
+    const auto slots_before = own_slots_of(servers);
     std::vector<MovedKey> moved_keys;
     for (const auto server : servers) {
-      std::string cursor = "0";
-      do {
-        cursor = perform(server, [&](Connection& connection) {
+      std::size_t most_pages = 0;
+      perform(server, [&](Connection& connection) {
+        std::string cursor = "0";
+        std::size_t pages = 0;
+        do {
           auto [next, keys] = scan(
               connection, std::vector<std::string_view>(prefixes.begin(), prefixes.end()), cursor);
           keys.erase(std::remove_if(keys.begin(), keys.end(), is_other), keys.end());
           if (!keys.empty()) visit(connection, keys, moved_keys);
-          return std::move(next);
-        });
-      } while (cursor != "0");
+          cursor = std::move(next);
+          // A scan may take longer than retry_for, so an attempt that gets further than all earlier
+          // ones restarts that time.
+          if (++pages > most_pages) connection.set_progress(Progress::got_reply);
+          most_pages = std::max(most_pages, pages);
+        } while (cursor != "0");
+        return 0;
+      });
     }
     for (const auto& each : moved_keys) {
       perform(client.slot_of(each.key), [&](Connection& connection) {
@@ -259,45 +261,14 @@ void scan_lock_keys(ClientState& client, const char* operation, const LockKeys& 
       });
     }
     const auto before = std::exchange(slot_map, perform(0, fetch_slot_map));
-    if (slot_map == before && (walk > 1 || std::none_of(servers.begin(), servers.end(), is_open)))
+    if (!(slot_map == before) || own_slots_of(servers) != slots_before) continue;
+    if (walk > 1 || std::none_of(slots_before.begin(), slots_before.end(), may_be_migrating))
       return;
   }
-}
-
-/// Scans all masters for locks, and frees each of them by force, whoever holds it. Returns the
-/// number of locks that were held.
-inline std::size_t reset_all_locks(ClientState& client, const std::string& key_prefix,
-                                   const std::string& signal_prefix,
-                                   const std::string& fence_prefix) {
-  const auto signal_expire = std::to_string(Options{}.signal_expire.count());
-  std::size_t held = 0;
-  const auto reset = [&](Connection& connection, const std::vector<std::string>& found,
-                         std::vector<MovedKey>& moved_keys) {
-    std::vector<Keys> all;
-    for (const auto& whole_key : found) {
-      const auto key = without_namespace(client.endpoint(), whole_key);
-      const auto shared = find_shared_key_prefix(key);
-      auto keys = shared ? keys_of(key.substr(shared->prefix.size()), {}, shared->kind)
-                         : Keys{key, signal_prefix + key.substr(key_prefix.size())};
-      keys = in_namespace(client.endpoint(), std::move(keys));
-      // The keys of a real lock share one cluster slot.
-      if (client.slot_of(keys.signal) == client.slot_of(whole_key)) all.push_back(std::move(keys));
-    }
-    if (all.empty()) return;
-    auto replies = reset_each(connection, all, signal_expire);
-    for (std::size_t i = 0; i < all.size(); ++i) {
-      auto& reply = replies[i];
-      if (shows_key_moved(reply)) reply = reset_split_keys(connection, all[i], signal_expire);
-      if (shows_key_moved(reply)) {
-        moved_keys.push_back({all[i].lock, std::move(reply)});
-      } else if (all[i].kind == Keys::Kind::lock || !is_acl_error(reply)) {
-        held += was_held(reply) ? 1U : 0U;
-      }
-    }
-  };
-  const LockKeys locks{key_prefix, signal_prefix, fence_prefix, client.is_cluster()};
-  scan_lock_keys(client, "reset_all", locks, reset);
-  return held;
+  throw error_of(operation, locks.prefix(),
+                 Failure{errc::server_error,
+                         "the slots of the cluster kept moving, so the scan may have missed locks",
+                         Failure::Kind::temporary});
 }
 
 }  // namespace redis_lock::detail

@@ -274,8 +274,7 @@ REDIS_LOCK_DEFINITION void SharedLock::throw_if_lost() const {
 }
 
 REDIS_LOCK_DEFINITION bool SharedLock::reset(std::string_view holder) {
-  const detail::ThreadReaderGuard mine{readings_};
-  return GuardingLock::reset(holder) || mine->reset(holder);
+  return GuardingLock::reset(holder);
 }
 
 REDIS_LOCK_DEFINITION ReadLock::ReadLock(Client client, std::string name, Options options)

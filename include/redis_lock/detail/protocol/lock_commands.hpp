@@ -1,6 +1,6 @@
 #pragma once
 
-// The script calls that release, extend, reset and guard a lock.
+// The script calls that release, extend and guard a lock.
 
 #include <algorithm>
 #include <cstddef>
@@ -72,12 +72,6 @@ enum class ScriptResult {
   return enum_of(reply, ScriptResult::gone).value_or(ScriptResult::other_holder);
 }
 
-/// Reads the reply of a reset script. Returns whether the script has freed anything. Throws Failure
-/// if the reply is not an integer.
-[[nodiscard]] inline bool reset_has_freed(const Reply& reply) {
-  return integer_of(reply, "the reset script") == 1;
-}
-
 /// Returns the script call that releases the lock if `id` holds it, and wakes a waiter with a
 /// signal that lasts for `signal_expire` milliseconds. If `kept_for` is not empty, the lock instead
 /// stays reserved under a placeholder id for that many milliseconds. Sends nothing.
@@ -135,58 +129,6 @@ enum class Extension : unsigned char {
   if (is_acl_error(reply)) return reply.is_error("NOPERM") || !keys.uses_sorted_set();
   return classify_error(reply.text) != ErrorClass::final || is_write_suspension(reply.text) ||
          is_about_missing_scripts(reply);
-}
-
-/// Returns the script call that frees everything that is held under these keys, and wakes waiters.
-/// If `holder` is given, as a whole id or its display_id(), only that holder's ids are freed.
-/// `signal_expire` is the lifetime in milliseconds of a signal that wakes a waiter.
-[[nodiscard]] inline ScriptCall reset_call(const Keys& keys, std::string_view signal_expire,
-                                           std::optional<std::string_view> holder = {}) {
-  const auto& [lock, signal, fence, kind, opposite_holders_key, readers_gone_signal, capacity] =
-      keys;
-  if (holder) {
-    const auto release = release_call(keys, *holder, signal_expire);
-    return {&reset_holder_script,
-            release.keys,
-            {*holder, signal_expire, keys.uses_sorted_set() ? "set" : ""}};
-  }
-  if (kind == Keys::Kind::lock) return {&reset_script, {lock, signal}, {signal_expire}};
-  if (keys.uses_sorted_set())
-    return {&reset_set_script,
-            {lock, signal, opposite_holders_key, readers_gone_signal},
-            {signal_expire}};
-  return {&reset_set_script,
-          {opposite_holders_key, signal, lock, readers_gone_signal},
-          {signal_expire}};
-}
-
-/// Frees the lock in Redis, whoever holds it, and wakes waiters. If `holder` is given, frees only
-/// that holder's ids. `signal_expire` is the lifetime in milliseconds of a signal that wakes a
-/// waiter. Blocks, and returns whether anything was freed. Throws Failure if the reply is an error.
-template <class Link>
-bool reset(Link& link, const Keys& keys, std::string_view signal_expire,
-           std::optional<std::string_view> holder = {}) {
-  const auto reply = evaluate(link, reset_call(keys, signal_expire, holder));
-  return reset_has_freed(reply);
-}
-
-/// Frees all `locks` in Redis, whoever holds them, with one write. Blocks. Returns one reply for
-/// each lock, which was_held() can parse. `signal_expire` is the lifetime in milliseconds of a
-/// signal that wakes a waiter.
-template <class Link>
-[[nodiscard]] Replies reset_each(Link& link, const std::vector<Keys>& locks,
-                                 std::string_view signal_expire) {
-  Commands commands;
-  for (const auto& keys : locks) add_call(commands, reset_call(keys, signal_expire));
-  return link.exchange(commands);
-}
-
-/// Parses the reset script's reply for a key that may not be a lock. Returns true if the key was a
-/// held lock, and false if the lock was free or the key has another type.
-[[nodiscard]] inline bool was_held(const Reply& reply) {
-  // Inside a script, old servers wrap the code of an error in a text of their own.
-  if (reply.is_error() && contains_text(reply, "WRONGTYPE")) return false;
-  return reset_has_freed(reply);
 }
 
 /// Returns the id of the holder, or nothing if the lock is free.
