@@ -7,6 +7,7 @@
 #include <cstddef>
 #include <memory>
 #include <new>
+#include <set>
 #include <stdexcept>
 #include <string>
 #include <string_view>
@@ -22,17 +23,33 @@
 #include <redis_lock/detail/impl/lock_in_order.hpp>
 #include <redis_lock/detail/lock/entry_points.hpp>
 #include <redis_lock/detail/protocol/error_messages.hpp>
+#include <redis_lock/detail/protocol/keys.hpp>
 #include <redis_lock/detail/protocol/validate.hpp>
 #include <redis_lock/multi_lock.hpp>
 
 namespace redis_lock {
+namespace detail {
+
+/// Returns `name` as it appears in the key of its Lock. On a cluster, two names can have the same
+/// result, such as `a` and `{a}`, and are then the same lock.
+[[nodiscard]] inline std::string name_in_key(const Endpoint& endpoint, const std::string& name,
+                                             const Options& options) {
+  return needs_hash_tag(endpoint, name, options) ? '{' + name + '}' : name;
+}
+
+}  // namespace detail
 
 REDIS_LOCK_DEFINITION MultiLock::MultiLock(Client client, std::vector<std::string> names,
                                            Options options) {
   detail::require(!names.empty(), "names must not be empty");
   detail::validate_for_multi_lock(options);
   std::sort(names.begin(), names.end());
-  names.erase(std::unique(names.begin(), names.end()), names.end());
+  std::set<std::string> names_in_keys;
+  const auto is_duplicate = [&](const std::string& name) {
+    return !names_in_keys.insert(detail::name_in_key(client.state_->endpoint(), name, options))
+                .second;
+  };
+  names.erase(std::remove_if(names.begin(), names.end(), is_duplicate), names.end());
   size_ = names.size();
   locks_ = std::allocator<Lock>{}.allocate(size_);
   std::size_t made = 0;
@@ -146,9 +163,19 @@ REDIS_LOCK_DEFINITION const Lock& MultiLock::at(std::string_view name) const {
 }
 
 REDIS_LOCK_DEFINITION std::size_t MultiLock::index_of(std::string_view name) const {
-  const auto* const found =
+  const auto* found =
       std::partition_point(begin(), end(), [&](const Lock& each) { return each.name() < name; });
-  if (found == end() || found->name() != name)
+  if (found == end() || found->name() != name) {
+    // The constructor may have dropped this name in favour of another with the same key.
+    const auto& backend = begin()->state().backend();
+    const auto in_key = [&](const std::string& each) {
+      return detail::name_in_key(backend.transport().endpoint(), each, backend.options());
+    };
+    const auto wanted = in_key(std::string{name});
+    found = std::find_if(begin(), end(),
+                         [&](const Lock& each) { return in_key(each.name()) == wanted; });
+  }
+  if (found == end())
     throw std::out_of_range(detail::error_prefix("at", name) + "the MultiLock has no such name");
   return static_cast<std::size_t>(found - begin());
 }

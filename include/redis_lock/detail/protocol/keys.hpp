@@ -113,14 +113,21 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
   return {key(options.key_prefix), key(options.signal_prefix), fence(options.fence_prefix)};
 }
 
+/// Returns whether `name` must be put in braces, because its key on a cluster has no hash tag.
+[[nodiscard]] inline bool needs_hash_tag(const Endpoint& endpoint, const std::string& name,
+                                         const Options& options,
+                                         Keys::Kind kind = Keys::Kind::lock) {
+  return !endpoint.cluster.empty() &&
+         !hash_tag(in_namespace(endpoint, keys_of(name, options, kind).lock));
+}
+
 /// Returns the keys like keys_of(), but in the endpoint's namespace. On a cluster, also makes sure
 /// that all are in one slot: if the lock's key has no hash tag, the name becomes the hash tag of
 /// all keys. Throws std::invalid_argument if the keys are still in different slots.
 [[nodiscard]] inline Keys routable_keys(const Endpoint& endpoint, const std::string& name,
                                         const Options& options, Keys::Kind kind = Keys::Kind::lock,
                                         std::size_t capacity = 0) {
-  const bool needs_tag = !endpoint.cluster.empty() &&
-                         !hash_tag(in_namespace(endpoint, keys_of(name, options, kind).lock));
+  const bool needs_tag = needs_hash_tag(endpoint, name, options, kind);
   auto keys =
       in_namespace(endpoint, keys_of(needs_tag ? '{' + name + '}' : name, options, kind, capacity));
   if (endpoint.cluster.empty()) return keys;
