@@ -215,6 +215,18 @@ TEST_F(StandardError, GetsTheExpiryOfTheFixedLeaseOfACache) {
   expect_one_line(standard_error_of(program), "it was lost");
 }
 
+TEST_F(StandardError, GetsNoLossOfWhichTheFunctionOfACacheHasLearnt) {
+  const auto await_loss = [&](Lock& lock) {
+    (void)eventually([&] { return !lock.owns_lock(); });
+    return std::string{"value"};
+  };
+  const auto program = [&] {
+    (void)redis_lock::Cache{server.uri()}.get_or_create("key", 1h, await_loss,
+                                                        leased_for(expiring_lease));
+  };
+  EXPECT_EQ(standard_error_of(program), "");
+}
+
 TEST_F(StandardError, IsNotFlooded) {
   const auto text = standard_error_of([&] {
     for (int i = 0; i < 50; ++i) lose_and_unlock({}, ignore);

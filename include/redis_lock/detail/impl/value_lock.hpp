@@ -88,9 +88,13 @@ class ValueLock : public Lock {
   /// meanwhile. If the value is in another slot than the lock, does not check the lock, and wakes
   /// no waiter.
   void store_unless_newer(std::string_view value, std::chrono::milliseconds ttl);
-  /// Prints a loss that has kept a value from being stored, unless a callback will report it. The
-  /// release would not, because the library's own calls have seen the loss.
-  void print_unreported_loss() noexcept;
+  /// Returns what owns_lock() would, but does not count a loss as shown to the application.
+  [[nodiscard]] bool is_held() const noexcept;
+  /// Returns whether one of the application's callbacks will receive a loss of this lock.
+  [[nodiscard]] bool has_callback_for_loss() const;
+  /// Prints the loss that has kept a value from being stored, unless the application learns of it
+  /// otherwise. The destructor would take an expired fixed lease for an intended one.
+  void print_unseen_loss() noexcept;
   /// Blocks until the lock is acquired, and then removes the value. Throws like acquire().
   void lock_and_erase();
   /// Makes the coming unlock() leave the lock held in Redis until `time`, as Options::min_hold
