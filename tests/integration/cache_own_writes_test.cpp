@@ -1,0 +1,59 @@
+// The result of create() replaces what create() itself has written under its key.
+
+#include <string>
+
+#include "support/integration.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+class CacheOwnWrite : public OnRedis {
+ protected:
+  /// Computes the value while another caller holds its lock. create() sets a provisional value,
+  /// and then calls `then`.
+  template <class Then>
+  void compute_without_lock(const Then& then) {
+    auto other = cache.lock(name);
+    other.lock();
+    redis_lock::CacheTerms terms;
+    terms.max_wait = 1ms;
+    const auto create = [&] {
+      cache.set(name, "provisional", 1h);
+      then(other);
+      return std::string{"final"};
+    };
+    EXPECT_EQ(cache.get_or_create(name, 1h, create, {}, terms), "final");
+  }
+
+  redis_lock::Cache cache{client};
+};
+
+TEST_F(CacheOwnWrite, ThroughAGuardedWriteIsReplaced) {
+  (void)cache.get_or_create(name, 1h, [&](Lock& lock) {
+    lock.guarded_set("cache:" + name, "provisional");
+    return std::string{"final"};
+  });
+  EXPECT_EQ(cache.get(name), "final");
+}
+
+TEST_F(CacheOwnWrite, ToAnotherKeyDoesNotUndoTheValueOfAnotherCaller) {
+  (void)cache.get_or_create(name, 1h, [&](Lock& lock) {
+    lock.guarded_set("data:" + name, "other");
+    redis.command("SET", "cache:" + name, "newer");
+    return std::string{"final"};
+  });
+  EXPECT_EQ(cache.get(name), "newer");
+}
+
+TEST_F(CacheOwnWrite, WithoutTheLockIsReplaced) {
+  compute_without_lock([](Lock&) {});
+  EXPECT_EQ(cache.get(name), "final");
+}
+
+TEST_F(CacheOwnWrite, WithoutTheLockStaysErased) {
+  compute_without_lock([&](Lock& other) { cache.erase(other); });
+  EXPECT_EQ(cache.get(name), std::nullopt);
+}
+
+}  // namespace
+}  // namespace redis_lock_test
