@@ -48,6 +48,25 @@ INSTANTIATE_TEST_SUITE_P(, MarkerRemoval,
                                         redis_lock::no_expiry}),
                          [](const auto& test) { return test.param.name; });
 
+class MarkerLifetime : public BehindLossyProxy {};
+
+TEST_F(MarkerLifetime, DoesNotGrowWhileTheMarkerIsResent) {
+  constexpr milliseconds period = 24h, margin = 2min, outage = 1500ms;
+  std::atomic<bool> has_run{false};
+  const auto job = [&] {
+    proxy.inject("EVAL", Fault::lose_request);
+    proxy.refuse_connections();
+    has_run = true;
+  };
+  auto result =
+      in_background([&] { return redis_lock::call_once(patient_client, name, period, job); });
+  ASSERT_TRUE(eventually([&] { return has_run.load(); }));
+  std::this_thread::sleep_for(outage);
+  proxy.refuse_connections(false);
+  ASSERT_TRUE(result.get());
+  EXPECT_LE(redis.integer("PTTL", "once:name"), (period - margin - outage).count());
+}
+
 TEST_P(MarkerRemoval, SparesTheMarkerOfTheRunThatItHasAllowed) {
   proxy.inject("EVAL", Fault::lose_reply, 1, scripts_before_deletion());
   proxy.refuse_connections();

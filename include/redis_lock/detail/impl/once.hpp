@@ -74,10 +74,12 @@ REDIS_LOCK_DEFINITION void Once::store_marker(const std::function<bool()>& shoul
   const bool has_expiry = state().options().expire != no_expiry;
   auto give_up_at = after(Time::clock::now(), Options{}.expire);
   if (has_expiry) give_up_at = std::max(give_up_at, to_library_time(expires_at()));
+  const auto lifetime = [this] {
+    return marker_lifetime(period_, std::chrono::floor<milliseconds>(Time::clock::now() - called_));
+  };
   for (Backoff pauses;;) {
     try {
-      const auto elapsed = std::chrono::floor<milliseconds>(Time::clock::now() - called_);
-      return store(id(), marker_lifetime(period_, elapsed));
+      return store(id(), FunctionRef<milliseconds()>{lifetime});
     } catch (const Error& error) {
       if (!Failure::may_succeed_later(error)) throw;
       sleep_until(Time::clock::now() + pauses.next(), nullptr);  // retry_for may be 0

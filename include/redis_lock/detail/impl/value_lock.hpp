@@ -81,11 +81,11 @@ class ValueLock : public Lock {
   void allow_replacing(Found old) noexcept { replaceable_ = std::move(old); }
   /// Returns whether the function of compute() has set the value. Call it only without the lock.
   [[nodiscard]] bool has_set_own_value() const noexcept { return replaceable_.value.has_value(); }
-  /// Stores the value for `ttl`, like guarded_set(), and wakes all callers that wait for it.
-  /// After a lost reply, sends the value again, for up to Endpoint::retry_for. `condition` has the
-  /// optional arguments of store_value_script.
-  void store(std::string_view value, std::chrono::milliseconds ttl,
-             std::vector<std::string> condition = {});
+  /// Stores the value like guarded_set(), and wakes all callers that wait for it. After a lost
+  /// reply, sends the value again, for up to Endpoint::retry_for. `ttl` returns the lifetime before
+  /// each attempt. `condition` has the optional arguments of store_value_script.
+  void store(std::string_view value, const FunctionRef<std::chrono::milliseconds()>& ttl,
+             const std::vector<std::string>& condition = {});
   /// Stores the result of compute() like store(), but keeps a value that another caller has set
   /// meanwhile. If the value is in another slot than the lock, does not check the lock, and wakes
   /// no waiter. Without the lock, only replaces the value of has_set_own_value().

@@ -11,6 +11,7 @@
 #include <vector>
 
 #include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/id.hpp>
@@ -142,6 +143,9 @@ template <class Link>
 struct KeptReply {
   /// The key of the stored reply, and its lifetime in milliseconds.
   std::string_view key, expire;
+  /// If not null, returns the script's arguments before each attempt, because they depend on the
+  /// time.
+  const FunctionRef<std::vector<std::string>()>* current_arguments = nullptr;
 };
 /// Stands for a KeptReply if a script does no harm when it runs twice. Such a script is sent again
 /// after a lost reply, too, but its reply is not kept.
