@@ -169,6 +169,28 @@ TEST_F(UnsavingPrimary, DoesNotMakeThePoolGrow) {
   EXPECT_TRUE(eventually([&] { return old.info("connected_clients") == 2; }));
 }
 
+TEST_F(UnsavingPrimary, DoesNotHideTheHolderFromAReset) {
+  Lock lock{client, "job"};
+  EXPECT_FALSE(lock.locked());
+  next.say("SET lock:job crashed");
+  fail_a_snapshot();
+  address.lead_to(next_server.endpoint());
+  EXPECT_TRUE(lock.reset());
+  EXPECT_FALSE(next.exists("lock:job"));
+}
+
+TEST_F(UnsavingPrimary, IsStillNamedIfItRefusesNewLogins) {
+  old.say("ACL SETUSER retired on >secret ~* +@all");
+  auto endpoint = old_server.endpoint();
+  endpoint.username = "retired";
+  endpoint.password = "secret";
+  Lock lock{endpoint, "job"};
+  EXPECT_FALSE(lock.locked());
+  fail_a_snapshot();
+  old.say("ACL SETUSER retired off");
+  EXPECT_THAT(message_of<Error>([&] { lock.lock(); }), HasSubstr("MISCONF"));
+}
+
 TEST_F(UnsavingPrimary, IsStillNamedAtItsConnectionLimit) {
   const Client direct{old_server.uri("retry_for=0")};
   Lock lock{direct, "job"};

@@ -100,11 +100,12 @@ inline void add_trial_write(Commands& commands, const Keys& keys) {
   commands.add({"PEXPIRE", keys.signal + id_separator, "1000"});
 }
 
-/// Throws a transient Failure if a reply shows that the server refuses all keys for now, so that a
+/// Throws a Failure if a reply shows that the server refuses all keys for now, so that a
 /// Client reconnects.
 inline void throw_if_server_refuses(const Replies& replies) {
   for (const auto& reply : replies) {
-    if (is_transient_error(reply) && !shows_key_moved(reply)) throw failure_of(reply);
+    if ((is_transient_error(reply) && !shows_key_moved(reply)) || is_about_failed_save(reply))
+      throw failure_of(reply);
   }
 }
 
