@@ -105,6 +105,8 @@ TEST_F(ServerOfCommand, RefusesAnyOtherLineThatMayAssignTheVariable) {
                            "echo \"REDIS_URL=\"; REDIS_URL=x",
                            "true&&REDIS_URL=x",
                            "echo ' #'; REDIS_URL=x",
+                           "echo 'a=b #'; REDIS_URL=x",
+                           "A=${B:-one #two} REDIS_URL=x",
                            "if true; then REDIS_URL=x; fi",
                            "case a in a) REDIS_URL=x;; esac",
                            "f() { REDIS_URL=x; }; f",
@@ -126,6 +128,14 @@ TEST_F(ServerOfCommand, RefusesAnyOtherLineThatMayAssignTheVariable) {
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64) << line;
     EXPECT_THAT(err(), ::testing::ContainsRegex("line [23]: this is not a plain assignment"))
         << line;
+  }
+}
+
+TEST_F(ServerOfCommand, SkipsCommentsAndQuotedLinesThatNameTheVariable) {
+  for (const auto* lines : {"CACHE=1 # unlike REDIS_URL=, this is optional\n",
+                            "[ -n \"$A\" ] && B=\"one\nREDIS_URL=redis://other\n\"\n"}) {
+    std::ofstream{file("env")} << lines << "REDIS_URL=" << server.uri() << '\n';
+    EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 0) << lines;
   }
 }
 

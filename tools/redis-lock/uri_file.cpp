@@ -138,9 +138,12 @@ class UriFinder {
       if (has_shell_syntax(value.substr(0, comment))) refuse_shell_syntax();
       return set_uri(value.substr(0, comment));
     }
-    if (mentions_assignment(line)) refuse_shell_syntax();
+    // After anything but a plain assignment, a '#' may be quoted, and so begin no comment.
+    const bool has_comment = comment != value.npos && !has_shell_syntax(name) &&
+                             !has_shell_syntax(value.substr(0, comment));
+    if (mentions_assignment(has_comment ? value.substr(0, comment) : line)) refuse_shell_syntax();
     // In `grep "NAME=" file`, the quotation mark after the '=' does not begin a value.
-    if (end_of_quotes == value.npos && name.find(value.front()) == name.npos)
+    if (end_of_quotes == value.npos && std::ranges::count(name, value.front()) % 2 == 0)
       open_quote_ = value.front();
   }
 
