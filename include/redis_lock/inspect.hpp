@@ -58,8 +58,9 @@ struct HeldLock {
 
 /// Calls `each` once for every lock that the other overload would return, as soon as the lock is
 /// found, in no particular order. `each` runs in the calling thread with no mutex held, and may
-/// take any time. Throws what the other overload throws, possibly after some calls of `each`. Also
-/// throws what `each` throws, and std::invalid_argument if `each` is null.
+/// take any time, but the scan starts again if the server closes its idle connection meanwhile.
+/// Throws what the other overload throws, possibly after some calls of `each`. Also throws what
+/// `each` throws, and std::invalid_argument if `each` is null.
 void held_locks(Client client, const std::function<void(const HeldLock&)>& each,
                 const std::string& key_prefix = "lock:",
                 const std::string& fence_prefix = "lock-fence:");
