@@ -68,3 +68,13 @@ void erase_values(redis_lock::Cache& cache, Lock& lock, const std::string& key) 
   cache.erase("key");
 #endif
 }
+
+void borrow(redisContext* context) {
+  const Lock timed{context, "name", 5min};
+  const redis_lock::FakeLock endless{context, "name", redis_lock::no_expiry};
+#ifdef MISTAKES
+  // refused: Lock{context, name, 5min}
+  const Lock lock{context, "name"};
+  const redis_lock::FakeLock fake{context, "name"};
+#endif
+}
