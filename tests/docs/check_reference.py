@@ -24,7 +24,7 @@ CacheTerms: max_wait when_away refresh_after refresh_before;
 Credentials: username password;
 EndedWait: kind name duration error message;
 Endpoint: host port unix_socket sentinel cluster tls username password database client_name connect_timeout
-    command_timeout retry_for spin max_idle origin credentials key_namespace
+    command_timeout retry_for max_idle origin credentials key_namespace
     allow_eviction;
 Event: kind name id duration reason error message failing_since;
 HeldLock: name owner time_left kind;

@@ -62,10 +62,8 @@ namespace {
 
 class SystemCalls : public OnRedis {
  protected:
-  /// Connects the lock, and makes the server learn the scripts. The longest `spin` is set, to show
-  /// that it adds no system call.
+  /// Connects the lock, and makes the server learn the scripts.
   SystemCalls() {
-    endpoint.spin = 1ms;
     lock.emplace(Client{endpoint}, name, leased_for(1min));
     lock->lock();
     lock->unlock();

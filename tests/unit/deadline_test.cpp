@@ -179,10 +179,10 @@ TEST(Duration, IsASumOfNumbersWithUnits) {
   EXPECT_EQ(duration_of("0.25", "s"), 250ms) << "the default unit";
 }
 
-TEST(Duration, IsRoundedUpToTheTickThatIsAskedFor) {
+TEST(Duration, IsRoundedUpToAMillisecond) {
   EXPECT_EQ(duration_of("1.0001s", "s"), 1001ms);
   EXPECT_EQ(duration_of("0.5ms0.5ms", "s"), 1ms) << "the sum is";
-  EXPECT_EQ(microseconds_of("0.0501ms", "ms"), 51us);
+  EXPECT_EQ(duration_of("0.1us", "ms"), 1ms);
 }
 
 TEST(Duration, OfAnotherFormOrBeyondAHundredYearsIsRefused) {

@@ -46,7 +46,6 @@ std::string parsed(std::string_view uri) {
   describe_time("connect", endpoint.connect_timeout, defaults.connect_timeout);
   describe_time("command", endpoint.command_timeout, defaults.command_timeout);
   describe_time("retry", endpoint.retry_for, defaults.retry_for);
-  describe_time("spin", endpoint.spin, defaults.spin);
   describe("idle", endpoint.max_idle, defaults.max_idle);
   if (const auto& tls = endpoint.tls) {
     all << "tls ";
@@ -96,8 +95,8 @@ TEST(Uri, HasParameters) {
   expect_parsed(
       {{"redis://h?connect_timeout=250&command_timeout=3s&retry_for=1m30s&client_name=web%2D1",
         "host=h name=web-1 connect=250000 command=3000000 retry=90000000 "},
-       {"redis://h?max_idle=8&spin=20us", "host=h spin=20 idle=8 "},
-       {"redis://h?spin=1&retry_for=0", "host=h retry=0 spin=1000 "}});
+       {"redis://h?max_idle=8", "host=h idle=8 "},
+       {"redis://h?retry_for=0", "host=h retry=0 "}});
 }
 
 TEST(Uri, HasANamespaceInEveryScheme) {
@@ -201,14 +200,14 @@ TEST(MalformedUri, IsRefusedWithTheReason) {
        {"redis://h?retry_for", "redis://h?retry_for=ms", "redis://h?retry_for=1m30"}},
       {"connect_timeout must be", {"redis://h?connect_timeout=1 s"}},
       {"command_timeout must be", {"redis://h?command_timeout=999999999d"}},
-      {"spin must be", {"redis://h?spin=-1us", "redis://h?spin=1001us", "redis://h?spin=soon"}},
       {"unknown parameter",
        {"redis://h?&", "redis://h?retry_for=1&&", "redis://h?Retry_for=1", "redis://h?ca_file=/f",
         "rediss://h?ca_path=/", "unix:///s?server_name=h", "redis://h?sentinel_password=x",
         "redis+cluster://h?sentinel_username=x"}},
       {"unknown parameter: number 2", {"redis://h?retry_for=1&x=1"}},
       {"\"ssl_cert_reqs\"; known are connect_timeout,",
-       {"rediss://ann:s3cr3t@h?ssl_cert_reqs=none", "redis://h?spin=1&ssl_cert_reqs=none"}},
+       {"rediss://ann:s3cr3t@h?ssl_cert_reqs=none", "redis://h?db=1&ssl_cert_reqs=none"}},
+      {"\"spin\"; known are", {"redis://h?spin=50us"}},
       {"\"verifyPeer\"; known are", {"redis://h?verifyPeer=NONE"}},
       {"behind the '?'; known are",
        {"redis://h:1?word", "redis://h:1?word=a@h", "redis://h?=a", "redis://h?w0rd=a"}},

@@ -38,19 +38,16 @@ namespace redis_lock::detail {
   return parts;
 }
 
-/// The largest allowed Endpoint::spin. The setting has no effect, but is still validated.
-inline constexpr std::chrono::microseconds longest_spin{1000};
-
 /// The forms that duration_of() accepts, for an error about a text that it refuses.
 inline constexpr const char* duration_forms =
     "a duration of 100 years at most, such as 500ms, 5s, 1m30s or 1d";
 
 /// Parses a duration such as "1m30s": one or more numbers, each with a unit `us`, `ms`, `s`, `m`,
 /// `h` or `d`. A single number without a unit has `default_unit`. Numbers may have a fraction, and
-/// the sum is rounded up to a whole microsecond. Returns nothing if `text` has another form, or is
+/// the sum is rounded up to a whole millisecond. Returns nothing if `text` has another form, or is
 /// more than 100 years.
-[[nodiscard]] inline std::optional<std::chrono::microseconds> microseconds_of(
-    std::string_view text, std::string_view default_unit) {
+[[nodiscard]] inline std::optional<milliseconds> duration_of(std::string_view text,
+                                                             std::string_view default_unit) {
   using Microseconds = std::chrono::duration<double, std::micro>;
   constexpr std::array<std::pair<std::string_view, double>, 6> units{
       {{"us", 1}, {"ms", 1e3}, {"s", 1e6}, {"m", 60e6}, {"h", 3600e6}, {"d", 86400e6}}};
@@ -78,15 +75,7 @@ inline constexpr const char* duration_forms =
   } while (!text.empty());
   // Very many digits give infinity or a NaN, which this comparison also rejects.
   if (!(time <= Microseconds{longest}.count())) return std::nullopt;
-  return std::chrono::ceil<std::chrono::microseconds>(Microseconds{time});
-}
-
-/// Reads a duration as microseconds_of() does, but rounds the sum up to a whole millisecond.
-[[nodiscard]] inline std::optional<milliseconds> duration_of(std::string_view text,
-                                                             std::string_view default_unit) {
-  const auto time = microseconds_of(text, default_unit);
-  if (!time) return std::nullopt;
-  return std::chrono::ceil<milliseconds>(*time);
+  return std::chrono::ceil<milliseconds>(Microseconds{time});
 }
 
 /// If `text` begins with an invisible UTF-8 character, returns that character's size in bytes.

@@ -312,7 +312,6 @@ class UriParser {
     std::vector<Parameter> all{{"connect_timeout", nullptr, &endpoint.connect_timeout},
                                {"command_timeout", nullptr, &endpoint.command_timeout},
                                {"retry_for", nullptr, &endpoint.retry_for},
-                               {"spin"},
                                {"max_idle"},
                                {"client_name", &endpoint.client_name},
                                {"db"},
@@ -411,11 +410,6 @@ class UriParser {
       const auto time = duration_of(value, "ms");
       if (!time) fail(name + " must be " + duration_forms + "; a number alone is milliseconds");
       *parameter.duration_field = *time;
-    } else if (name == "spin") {
-      const auto time = microseconds_of(value, "ms");
-      if (!time || *time > longest_spin)
-        fail("spin must be a duration of 1ms at most, such as 50us");
-      endpoint_.spin = *time;
     } else if (name == "max_idle") {
       endpoint_.max_idle = static_cast<std::size_t>(parse_number<int>(value, name));
     } else if (name == "namespace") {

@@ -167,8 +167,6 @@ inline void validate_namespace(std::string_view name) {
   require(endpoint.connect_timeout > milliseconds::zero(), "connect_timeout must be positive");
   require(endpoint.command_timeout > milliseconds::zero(), "command_timeout must be positive");
   require(endpoint.retry_for >= milliseconds::zero(), "retry_for must not be negative");
-  require(endpoint.spin >= endpoint.spin.zero() && endpoint.spin <= longest_spin,
-          "spin must be from 0 to 1 ms");
   for (const char c : endpoint.client_name) {
     require(c > ' ' && c <= '~', "client_name must not contain spaces or special characters");
   }
