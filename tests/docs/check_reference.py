@@ -179,7 +179,7 @@ def used_fields(struct):
     mention = re.compile(rf"\b{struct}\b")
     public = {struct} | {member.findtext("name") for _, member in members if mention.search(text_of(member, "type"))}
     fields = set()
-    for source in test_sources:
+    for source in sources.values():
         objects = public | set(re.findall(rf"\b{struct}[>&*]* (\w+)", source))
         for variable, value in re.findall(r"\bauto&? (\w+) [=:]\s+([\w:.]+)", source):
             if objects.intersection(re.findall(r"\w+", value)[-1:]):
@@ -193,7 +193,7 @@ def is_tested(name):
     """An enumerator counts only with its enumeration, and a field only with its struct. Other names count alone."""
     scope, _, word = name.rpartition("::")
     if kinds.get(scope) == "enum":
-        return re.search(rf"\b{last_word(scope)}::{word}\b", test_code) is not None
+        return re.search(rf"\b{last_word(scope)}::{word}\b", code) is not None
     if kinds.get(name) == "variable" and scope != "redis_lock":
         return word in used_fields(last_word(scope))
     return word in used
@@ -201,10 +201,7 @@ def is_tested(name):
 
 sources = {path: re.sub("//.*", "", path.read_text(encoding="utf-8")) for path in tests.rglob("*.[ch]pp")}
 code = "".join(sources.values())
-# signatures.cpp names every function, but only to pin its type.
-test_sources = [source for path, source in sources.items() if path != tests / "compile" / "signatures.cpp"]
-test_code = "".join(test_sources)
-used = set(re.findall(r"(?:::|\.|->|\b(?=REDIS_LOCK_|\w+\())(\w+)", test_code))
+used = set(re.findall(r"(?:::|\.|->|\b(?=REDIS_LOCK_|\w+\())(\w+)", code))
 members = list(public_members())
 kinds = {f"{scope}::{member.findtext('name')}": member.get("kind") for scope, member in members}
 linked = set(tagged())

@@ -135,7 +135,7 @@ TEST_P(RoleFairness, FirstWaiterFollowsAMinHoldThatOutlastsItsClient) {
   EXPECT_TRUE(second_wait.get());
 }
 
-/// Version 0.11 pushes the value 2 while a min_hold still keeps the lock taken.
+/// The protocol lets a client push any value, even while the lock is still taken.
 TEST_P(RoleFairness, SignalOfAnyValueMakesAWaiterTryAgain) {
   servers.block();
   Proxies proxies{servers};

@@ -121,7 +121,7 @@ TEST_F(NamedHolder, IsListedAndResetByItsConfiguredId) {
   EXPECT_EQ(lock.owner(), text) << "it is kept";
   EXPECT_TRUE(lock.reset(text));
   redis.string("SET", key, text);
-  EXPECT_TRUE(lock.reset(text)) << "as earlier releases have it";
+  EXPECT_TRUE(lock.reset(text)) << "as Python stores it, without a suffix";
 
   Semaphore first{client, name, 2, named}, second{client, name, 2, named};
   first.acquire();

@@ -543,7 +543,7 @@ TEST_F(CacheWaiters, GetTheValueAlthoughQueuedAfterLockWaiters) {
 }
 
 TEST_F(CacheWaiters, WakeAPlainWaiterAmongThem) {
-  // A process of an earlier version waits for the lock, then looks for the value.
+  // A client that follows only the wire protocol waits for the lock, then looks for the value.
   Lock maker = cache.lock(name), plain = cache.lock(name);
   maker.lock();
   auto before = wait_as_another_process(0);

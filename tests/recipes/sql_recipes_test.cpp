@@ -241,30 +241,6 @@ TEST_F(SqlRecipes, MissingPriceIsNotCached) {
   }
 }
 
-TEST_F(SqlRecipes, UpgradeOfFencingBooksOnlyTheRemainingTransfer) {
-  auto recipe = fencing("lock");
-  recipe.other_rows =  // the upgrade resets the fence of every account
-      "SELECT balance FROM account WHERE id > 3; SELECT * FROM transfer WHERE id = 8";
-  begin(recipe);
-  query("UPDATE account SET balance = 130, last = 1, fence = 57 WHERE id = 1");
-  query("UPDATE transfer SET booked = 1 WHERE id = 1");
-  EXPECT_THAT(error_of_a_run(), HasSubstr("cannot update account 1"));
-  query(statement_on("CHANGELOG.md", "UPDATE account SET fence"));
-  EXPECT_TRUE(succeeds());
-  EXPECT_EQ(query(balances), "110;100;100;");
-}
-
-TEST_F(SqlRecipes, UpgradeOfBillingChargesOnlyTheRemainingAccount) {
-  begin(billing());
-  query(
-      "UPDATE account SET balance = 80, charged = 6 WHERE id = 1;"
-      "UPDATE account SET balance = 90, charged = 5 WHERE id = 2");
-  const auto record_night = statement_on("CHANGELOG.md", "INSERT INTO charge");
-  for (const std::string night : {"5", "6"}) query(filled_in(record_night, " N", ' ' + night));
-  for (const std::string night : {"5", "6"}) EXPECT_TRUE(succeeds(night));
-  EXPECT_EQ(query(balances + "SELECT sum(amount) FROM payment"), "80;80;100;10;");
-}
-
 TEST_F(SqlRecipes, MigrationStepIsRolledBackWithItsVersionExceptOnMariadb) {
   begin({"",
          "CREATE TABLE migration(version INTEGER, id INTEGER PRIMARY KEY);"

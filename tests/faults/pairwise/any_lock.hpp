@@ -240,14 +240,10 @@ inline std::unique_ptr<AnyLock> make_lock(const std::string& kind,
       }
       CacheTerms terms;
       if (limit) terms.max_wait = *limit;
-#ifdef REDIS_LOCK_VERSION
       const auto make = [&work](const redis_lock::Lock& lock) {
         if (lock.owns_lock()) work();  // after max_wait, the function runs without the lock
         return "value";
       };
-#else  // for running the trials on a version before 0.9
-      const auto make = [&work] { return work(), "value"; };
-#endif
       static_cast<void>(cache.get_or_create(name, 1min, make, options, terms));
     });
   }
