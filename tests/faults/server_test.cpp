@@ -278,22 +278,6 @@ TEST(NewBorrowedLock, ChecksForScriptsAtAnotherAddressAndAfterAnError) {
   EXPECT_FALSE(Redis{without_eval.endpoint()}.exists("lock:job"));
 }
 
-TEST(NewBorrowedLock, UsesFractionalTimeoutsAfterAnUpgradeOfTheServer) {
-  const RedisServer server;
-  Redis{server.endpoint()}.command("SET", "lock:held", "other");
-  Proxy proxy{server.endpoint()};
-  const auto context = connect_hiredis(proxy.endpoint());
-  const auto is_fractional = [](const Command& command) {
-    return command.front() == "BLPOP" && command.back().find('.') != std::string::npos;
-  };
-  for (const bool is_old : {true, false}) {
-    proxy.reject_fractional_timeouts(is_old);
-    proxy.forget_commands();
-    EXPECT_FALSE((Lock{context.get(), "held", 30s}.try_lock_for(700ms)));
-    EXPECT_THAT(proxy.commands(), ::testing::Contains(::testing::Truly(is_fractional)));
-  }
-}
-
 TEST(ServerWithoutEval, IsReportedByAQuorumLock) {
   std::deque<RedisServer> servers;
   std::vector<Client> nodes;
@@ -302,6 +286,42 @@ TEST(ServerWithoutEval, IsReportedByAQuorumLock) {
     nodes.emplace_back(servers.emplace_back(any_transport, arguments).uri());
   QuorumLock lock{nodes, "job"};
   EXPECT_THAT(message_of<Error>([&] { lock.lock(); }), HasSubstr("need atomic Lua scripts"));
+}
+
+/// A server that accepts only whole seconds as the timeout of a BLPOP.
+using ServerBeforeRedis6 = OnEachRole;
+INSTANTIATE_TEST_SUITE_P(, ServerBeforeRedis6, ValuesIn(all_roles), by_role);
+
+TEST_P(ServerBeforeRedis6, FailsAWaitWithTheNeededVersionAndLeavesNoKey) {
+  servers.block();
+  Proxies proxies{servers};
+  for (std::size_t i = 0; i < servers.size(); ++i) proxies.at(i).reject_fractional_timeouts();
+  LockActor user{role, proxies.clients("retry_for=1h"), name, leased_for(1h)};
+  EXPECT_THAT(message_of([&] { user.acquire(); }), HasSubstr("needs Redis 6.0 or later"));
+  EXPECT_THAT(message_of([&] { return user.try_for(1h); }), HasSubstr("needs Redis 6.0 or later"));
+  servers.unblock();
+  EXPECT_TRUE(servers.comes_free());
+}
+
+using BorrowedBeforeRedis6 = OnOwnServer;
+
+TEST_F(BorrowedBeforeRedis6, ReleasesTheGrantThatFollowsARefusedWait) {
+  redis.command("SET", key, "other", "PX", "3600000");
+  Proxy proxy{server.endpoint()};
+  proxy.reject_fractional_timeouts();
+  const auto context = connect_hiredis(proxy.endpoint());
+  Lock lock{context.get(), name, 1h};
+  const auto error_of_a_wait = [&] { return message_of([&] { lock.lock(); }); };
+  EXPECT_THAT(error_of_a_wait(), HasSubstr("needs Redis 6.0 or later"));
+
+  const auto waits_before = proxy.seen("BLPOP");
+  proxy.hold("BLPOP");
+  auto error = in_background(error_of_a_wait);
+  ASSERT_TRUE(eventually([&] { return proxy.seen("BLPOP") > waits_before; }));
+  redis.command("DEL", key);
+  proxy.deliver_held();
+  EXPECT_THAT(error.get(), HasSubstr("needs Redis 6.0 or later"));
+  EXPECT_FALSE(redis.exists(key));
 }
 
 /// A server whose math.min() and math.max() do not convert strings, as in Lua 5.4.

@@ -85,25 +85,5 @@ TEST_F(OnTheWire, ABorrowedContextAsksOnceWhetherTheServerRunsScripts) {
   EXPECT_EQ(redis.calls_of("evalsha"), 0);
 }
 
-// Servers before Redis 6.
-
-/// A server before Redis 6: a BLPOP whose timeout is no whole number of seconds is an error.
-class OldServer : public OnRedis {
- protected:
-  void SetUp() override { proxy.reject_fractional_timeouts(); }
-
-  Proxy proxy{redis_lock::Endpoint::parse(test_uri())};
-  const Client old_client{proxy.uri()};
-};
-
-TEST_F(OldServer, TakesTheLockOfACrashedHolder) {
-  const Stopwatch watch;
-  held_by_somebody(400ms);
-  Lock lock{old_client, name};
-  lock.lock();
-  EXPECT_GE(watch.elapsed(), 400ms - clock_error);
-  EXPECT_LT(watch.elapsed(), 400ms + soon);
-}
-
 }  // namespace
 }  // namespace redis_lock_test

@@ -131,8 +131,8 @@ class Proxy : public Service {
     });
   }
 
-  /// While on, answers BLPOP as a server before Redis 6 does: only whole seconds are timeouts.
-  void reject_fractional_timeouts(bool on = true) { set(old_server_, on); }
+  /// Answers BLPOP as a server before Redis 6 does: only whole seconds are timeouts.
+  void reject_fractional_timeouts() { set(old_server_, true); }
 
   /// Puts `lua` before each further script that is sent as text.
   void precede_scripts_with(const std::string& lua) { set(script_prologue_, lua); }

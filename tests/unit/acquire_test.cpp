@@ -368,7 +368,7 @@ TEST_F(Refusal, IsCheckedOnceForALockWithoutExpiry) {
   EXPECT_EQ(asks, 1);
 }
 
-TEST_F(Refusal, OfTheBlpopStillRequiresTheReleaseOfAGrant) {
+TEST_F(Refusal, OfTheBlpopReleasesTheGrantThatFollowsIt) {
   redis.hold("somebody", 30s);
   redis.put("lock-signal:n", string("no list"));
   redis.request_delay = 1s;
@@ -378,8 +378,8 @@ TEST_F(Refusal, OfTheBlpopStillRequiresTheReleaseOfAGrant) {
   EXPECT_EQ(failure.code(), errc::server_error);
   EXPECT_FALSE(failure.is_transient());
   EXPECT_THAT(failure.what(), StartsWith("WRONGTYPE"));
-  ASSERT_EQ(redis.holder(), "mine");
-  EXPECT_TRUE(one.id_may_hold_lock()) << "nobody would release it";
+  EXPECT_EQ(redis.count(release_script), 1U);
+  EXPECT_EQ(redis.holder(), "");
 }
 
 TEST_F(Refusal, QuotesTheServerAndKeepsWhetherItIsTransient) {

@@ -54,10 +54,9 @@ TEST(NodeHealth, ReportsFirstThatANodeIsUnreachable) {
 }
 
 TEST(NodeHealth, CountsNoErrorsThatTheProtocolExpects) {
-  for (const auto* text : {"NOSCRIPT none", "UNBLOCKED by CLIENT UNBLOCK",
-                           "ERR timeout is not an integer or out of range"})
+  for (const auto* text : {"NOSCRIPT none", "UNBLOCKED by CLIENT UNBLOCK"})
     EXPECT_FALSE(is_refusal(error(text))) << text;
-  for (const auto* text : {"NOPERM no", "LOADING now", "ERR other"})
+  for (const auto* text : {"NOPERM no", "LOADING now", "ERR timeout is not an integer"})
     EXPECT_TRUE(is_refusal(error(text))) << text;
 }
 

@@ -22,23 +22,13 @@
 
 namespace redis_lock::detail {
 
-/// Returns how much longer than its timeout a blocking command may take: 2 s if
-/// `blpop_needs_whole_seconds` is true, and otherwise zero. `blpop_needs_whole_seconds` is true for
-/// servers before Redis 6.0, whose clocks are coarser.
-[[nodiscard]] constexpr milliseconds blocking_slack(bool blpop_needs_whole_seconds) noexcept {
-  return milliseconds{blpop_needs_whole_seconds ? 2000 : 0};
-}
-
-/// Formats a BLPOP timeout in seconds, rounded down to an integer if `blpop_needs_whole_seconds` is
-/// true. A `time` of 1 ms always becomes "0.0011". Avoids printf(), which would use the decimal
-/// point of the locale.
-[[nodiscard]] inline std::string format_blpop_timeout(milliseconds time,
-                                                      bool blpop_needs_whole_seconds) {
+/// Formats a BLPOP timeout in seconds. A `time` of 1 ms becomes "0.0011". Avoids printf(), which
+/// would use the decimal point of the locale.
+[[nodiscard]] inline std::string format_blpop_timeout(milliseconds time) {
   // Redis from 6.0 until January 2023 rounds 0.001 down to 0, which blocks forever (redis/redis
   // issue 11687).
   if (time == milliseconds{1}) return "0.0011";
   auto text = std::to_string(time.count() / 1000);
-  if (blpop_needs_whole_seconds) return text;
   const auto fraction = std::to_string(time.count() % 1000);
   return text.append(".").append(3 - fraction.size(), '0').append(fraction);
 }
@@ -53,20 +43,18 @@ namespace redis_lock::detail {
 }
 
 /// How a BLPOP ended. This does not show whether the lock is free: only the SET after it does.
-///   signalled         It took a signal.
-///   timed_out         Its timeout elapsed.
-///   unblocked         The server ended it early, for example because it became a replica.
-///   migrating         It got an ASK redirect, because the slot is migrating.
-///   refused_fraction  The server accepts only whole seconds as a timeout.
-///   refused           It got any other reply.
-enum class BlpopResult { signalled, timed_out, unblocked, migrating, refused_fraction, refused };
+///   signalled  It took a signal.
+///   timed_out  Its timeout elapsed.
+///   unblocked  The server ended it early, for example because it became a replica.
+///   migrating  It got an ASK redirect, because the slot is migrating.
+///   refused    It got any other reply.
+enum class BlpopResult { signalled, timed_out, unblocked, migrating, refused };
 
 /// Classifies the reply to a BLPOP.
 [[nodiscard]] inline BlpopResult blpop_result_of(const Reply& reply) {
   if (reply.kind == Reply::Kind::array) return BlpopResult::signalled;
   if (reply.is_nil()) return BlpopResult::timed_out;
   if (!reply.is_error()) return BlpopResult::refused;
-  if (contains_text(reply, "timeout is not an integer")) return BlpopResult::refused_fraction;
   if (reply.is_error("ASK")) return BlpopResult::migrating;
   return reply.is_error("UNBLOCKED") ? BlpopResult::unblocked : BlpopResult::refused;
 }
@@ -102,8 +90,6 @@ struct AcquireAttempt {
   bool tries_once = false;
   /// The timeout of the BLPOP. If it is zero, no BLPOP is sent.
   milliseconds block_time{};
-  /// True if the server accepts only whole seconds as a BLPOP timeout.
-  bool blpop_needs_whole_seconds = false;
   /// If true, a probe removes stale signals before the BLPOP.
   bool clears_stale_signals = false;
   /// The value whose existence makes the lock unnecessary, or null if there is none.
@@ -171,7 +157,7 @@ struct AcquireAttempt {
       if (clears_stale_signals)
         add_call(commands, probe_call(keys, ProbeMode::inspect, signal_expire));
       if (may_block_long) commands.add({"GET", keys.lock});
-      commands.add({"BLPOP", signal, format_blpop_timeout(block_time, blpop_needs_whole_seconds)});
+      commands.add({"BLPOP", signal, format_blpop_timeout(block_time)});
     }
     acquire_reply_index = commands.size();
     if (!is_set) {

@@ -26,11 +26,10 @@ namespace redis_lock::detail {
 /// ACL of the Redis user may allow one kind and refuse another.
 enum class RequestKind : unsigned char { connect, vote, wait, query_holder, extend, release, info };
 
-/// Returns whether `reply` is an error that refuses the request. NOSCRIPT, UNBLOCKED and the
-/// rejection of a fractional timeout are normal parts of the protocol, and do not count.
+/// Returns whether `reply` is an error that refuses the request. NOSCRIPT and UNBLOCKED are normal
+/// parts of the protocol, and do not count.
 [[nodiscard]] inline bool is_refusal(const Reply& reply) {
-  return reply.is_error() && !reply.is_error("NOSCRIPT") && !reply.is_error("UNBLOCKED") &&
-         !contains_text(reply, "timeout is not an integer");
+  return reply.is_error() && !reply.is_error("NOSCRIPT") && !reply.is_error("UNBLOCKED");
 }
 
 /// Which kinds of request are failing on one node of a QuorumLock, since when, and why. Safe to
