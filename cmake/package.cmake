@@ -6,7 +6,11 @@ foreach(name IN ITEMS redis_lock-config Findhiredis atomic tls openssl_links com
   configure_file(cmake/${name}.cmake ${name}.cmake COPYONLY)
   list(APPEND package_files "${PROJECT_BINARY_DIR}/${name}.cmake")
 endforeach()
-configure_file(cmake/redis_lock-config-version.cmake.in redis_lock-config-version.cmake @ONLY)
+# A new major version breaks few programs, so a request without an upper limit accepts it. The
+# package's targets use only headers and sources, and so suit every architecture.
+include(CMakePackageConfigHelpers)
+write_basic_package_version_file("${PROJECT_BINARY_DIR}/redis_lock-config-version.cmake"
+  VERSION ${PROJECT_VERSION} COMPATIBILITY AnyNewerVersion ARCH_INDEPENDENT)
 list(APPEND package_files "${PROJECT_BINARY_DIR}/redis_lock-config-version.cmake")
 get_target_property(hiredis_is_imported hiredis::hiredis IMPORTED)
 if(hiredis_is_imported OR REDIS_LOCK_INSTALL)  # a project that builds hiredis may not export it

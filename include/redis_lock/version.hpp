@@ -5,11 +5,11 @@
 /// Version of the library (https://semver.org), as numbers that the preprocessor can compare.
 
 /// Increases with incompatible changes.
-#define REDIS_LOCK_VERSION_MAJOR 1
+#define REDIS_LOCK_VERSION_MAJOR 2
 /// Increases with new features.
-#define REDIS_LOCK_VERSION_MINOR 5
+#define REDIS_LOCK_VERSION_MINOR 0
 /// Increases with bug fixes.
-#define REDIS_LOCK_VERSION_PATCH 10
+#define REDIS_LOCK_VERSION_PATCH 0
 
 /// The whole version as one number: major * 10000 + minor * 100 + patch, so 10203 for 1.2.3.
 #define REDIS_LOCK_VERSION \

@@ -42,7 +42,7 @@ class SystemOpenssl(ConanFile):
             self.cpp_info.components[name].includedirs = []
 END
 awk '/^```/ { inside = $0 == "```cmake"; next } inside' "$project/README.md" >"$work/app/CMakeLists.txt"
-echo 'find_package(redis_lock 0.9 REQUIRED)' >>"$work/app/CMakeLists.txt"  # as older projects ask
+echo 'find_package(redis_lock 1.5 REQUIRED)' >>"$work/app/CMakeLists.txt"  # any later version serves it
 cp "$project/tests/package/main.cpp" "$work/app/report.cpp"
 
 conan profile detect

@@ -50,7 +50,7 @@ expect_field "$dev" Architecture "$architecture"
 expect_field "$dev" Section libdevel
 expect_field "$dev" Maintainer "$DEBFULLNAME <$DEBEMAIL>"
 expect_field "$dev" Version "$version-1"  # the version of vcpkg.json is that of version.hpp
-dpkg --compare-versions "$version-1" ge 0.9 || fail "the package does not satisfy a dependency on 0.9 or later"
+dpkg --compare-versions "$version-1" ge 2.0 || fail "the package does not satisfy a dependency on 2.0 or later"
 expect_field "$dev" Depends "libhiredis-dev (>= 0.14)"
 ((!has_tls)) || expect_field "$dev" Recommends libssl-dev
 dpkg-deb -x "$dev" "$root"
@@ -96,7 +96,7 @@ found=$(PKG_CONFIG_PATH=$root/usr/lib/$("$compiler" -print-multiarch)/pkgconfig:
 # pkg-config finds the tree wherever it is.
 mv "$root" "$work/moved"
 export PKG_CONFIG_PATH=$work/moved/usr/share/pkgconfig
-pkg-config --print-errors --exists "redis_lock >= 0.9" "redis_lock_compiled >= 0.9" "redis_lock = $version"
+pkg-config --print-errors --exists "redis_lock >= 2.0" "redis_lock_compiled >= 2.0" "redis_lock = $version"
 eval "flags=($(pkg-config --cflags redis_lock_compiled)) libraries=($(pkg-config --libs redis_lock_compiled))"  # it quotes for the shell
 "$compiler" -std=c++17 -M "$here/main.cpp" "${flags[@]}" | grep "/moved/usr/.*/endpoint.hpp" >/dev/null ||
   fail "pkg-config led to other headers than those of the package"

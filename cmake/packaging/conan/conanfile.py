@@ -9,7 +9,6 @@ import re
 from conan import ConanFile
 from conan.tools.build import check_min_cppstd
 from conan.tools.files import copy, load
-from conan.tools.scm import Version
 
 TARGETS_MODULE = "cmake/packaging/conan/targets.cmake"
 CMAKE_FILES = (TARGETS_MODULE, "cmake/compiled.cmake")
@@ -67,9 +66,7 @@ class RedisLock(ConanFile):
         self.cpp_info.set_property("cmake_file_name", "redis_lock")
         self.cpp_info.set_property("cmake_target_name", "redis_lock::redis_lock")
         self.cpp_info.set_property("cmake_build_modules", [TARGETS_MODULE])
-        if Version(self.version) < "2":
-            # Conan writes its own version file, in which 1.x would refuse a request for 0.x.
-            self.cpp_info.set_property("cmake_config_version_compat", "AnyNewerVersion")
+        self.cpp_info.set_property("cmake_config_version_compat", "AnyNewerVersion")  # as in package.cmake
         self.cpp_info.set_property("pkg_config_name", "redis_lock")
         self.cpp_info.requires = ["hiredis::hiredislib"]
         if self.settings.get_safe("os") in ("Linux", "FreeBSD"):

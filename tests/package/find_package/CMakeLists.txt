@@ -6,9 +6,9 @@ foreach(folder IN ITEMS one_folder another_folder)
 endforeach()
 
 if(EXPECT_TLS)
-  find_package(redis_lock 0.1 REQUIRED COMPONENTS tls)
+  find_package(redis_lock 2.0 REQUIRED COMPONENTS tls)
 else()
-  find_package(redis_lock 0.1 REQUIRED)
+  find_package(redis_lock 2.0 REQUIRED)
 endif()
 
 add_executable(consumer ../main.cpp)

@@ -1,6 +1,6 @@
 # Programs that use redis_lock from Meson: an installed one, and the folder subprojects/redis_lock.
 project('consumer', 'cpp', default_options: ['cpp_std=c++17'])
-executable('installed', 'main.cpp', dependencies: dependency('redis_lock', version: '>=0.9'))
+executable('installed', 'main.cpp', dependencies: dependency('redis_lock', version: '>=2.0'))
 
 cmake = import('cmake')
 options = cmake.subproject_options()
