@@ -172,12 +172,14 @@ TEST_F(StandardError, GetsNothingFromAForkedChildsCopyOfAGuard) {
 
 TEST_F(StandardError, GetsNothingDuringExit) {
   const auto program = [&] {
+    // Ends the child before LeakSanitizer reports the memory of the parent's other threads.
+    if (std::atexit([] { std::_Exit(0); }) != 0) std::abort();
     static Lock lock{server.uri(), name, leased_for(60s)};
     lock.lock();
     redis.command("DEL", key);
     std::exit(0);
   };
-  EXPECT_THAT(standard_error_of(program), Not(HasSubstr("redis_lock: ")));
+  EXPECT_EQ(standard_error_of(program), "");
 }
 
 TEST_F(StandardError, GetsALeadersExceptionAsOneShortLineOfVisibleText) {
