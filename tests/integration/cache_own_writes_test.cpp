@@ -45,14 +45,14 @@ TEST_F(CacheOwnWrite, ToAnotherKeyDoesNotUndoTheValueOfAnotherCaller) {
   EXPECT_EQ(cache.get(name), "newer");
 }
 
-TEST_F(CacheOwnWrite, WithoutTheLockIsReplaced) {
+TEST_F(CacheOwnWrite, WithoutTheLockIsRemoved) {
   compute_without_lock([](Lock&) {});
-  EXPECT_EQ(cache.get(name), "final");
+  EXPECT_EQ(cache.get(name), std::nullopt);
 }
 
-TEST_F(CacheOwnWrite, WithoutTheLockStaysErased) {
-  compute_without_lock([&](Lock& other) { cache.erase(other); });
-  EXPECT_EQ(cache.get(name), std::nullopt);
+TEST_F(CacheOwnWrite, WithoutTheLockSparesTheValueOfTheHolder) {
+  compute_without_lock([&](Lock& other) { cache.set(other, "newer", 1h); });
+  EXPECT_EQ(cache.get(name), "newer");
 }
 
 }  // namespace

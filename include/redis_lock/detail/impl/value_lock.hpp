@@ -79,8 +79,6 @@ class ValueLock : public Lock {
   [[nodiscard]] std::string compute(const FunctionRef<std::string(Lock&)>& create);
   /// Allows store_unless_newer() to replace `old`, which the caller has read under the lock.
   void allow_replacing(Found old) noexcept { replaceable_ = std::move(old); }
-  /// Returns whether the function of compute() has set the value. Call it only without the lock.
-  [[nodiscard]] bool has_set_own_value() const noexcept { return replaceable_.value.has_value(); }
   /// Stores the value like guarded_set(), and wakes all callers that wait for it. After a lost
   /// reply, sends the value again, for up to Endpoint::retry_for. `ttl` returns the lifetime before
   /// each attempt. `condition` has the optional arguments of store_value_script.
@@ -88,8 +86,11 @@ class ValueLock : public Lock {
              const std::vector<std::string>& condition = {});
   /// Stores the result of compute() like store(), but keeps a value that another caller has set
   /// meanwhile. If the value is in another slot than the lock, does not check the lock, and wakes
-  /// no waiter. Without the lock, only replaces the value of has_set_own_value().
+  /// no waiter.
   void store_unless_newer(std::string_view value, std::chrono::milliseconds ttl);
+  /// Removes a value other than `result` that compute() has set without the lock. That value keeps
+  /// the holder's result out, and would stay. `result` may be outdated, and so cannot replace it.
+  void erase_provisional_value(std::string_view result);
   /// Returns what owns_lock() would, but does not count a loss as shown to the application.
   [[nodiscard]] bool is_held() const noexcept;
   /// Returns whether one of the application's callbacks will receive a loss of this lock.
