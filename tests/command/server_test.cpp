@@ -132,8 +132,10 @@ TEST_F(ServerOfCommand, RefusesAnyOtherLineThatMayAssignTheVariable) {
 }
 
 TEST_F(ServerOfCommand, SkipsCommentsAndQuotedLinesThatNameTheVariable) {
-  for (const auto* lines : {"CACHE=1 # unlike REDIS_URL=, this is optional\n",
-                            "[ -n \"$A\" ] && B=\"one\nREDIS_URL=redis://other\n\"\n"}) {
+  for (const auto* lines :
+       {"CACHE=1 # unlike REDIS_URL=, this is optional\n",
+        "A= # was REDIS_URL=x\nPATH=$PATH:/opt # REDIS_URL=x\nB='b' # REDIS_URL=x\n",
+        "[ -n \"$A\" ] && B=\"one\nREDIS_URL=redis://other\n\"\n"}) {
     std::ofstream{file("env")} << lines << "REDIS_URL=" << server.uri() << '\n';
     EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 0) << lines;
   }

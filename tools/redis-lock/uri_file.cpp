@@ -138,10 +138,15 @@ class UriFinder {
       if (has_shell_syntax(value.substr(0, comment))) refuse_shell_syntax();
       return set_uri(value.substr(0, comment));
     }
-    // After anything but a plain assignment, a '#' may be quoted, and so begin no comment.
-    const bool has_comment = comment != value.npos && !has_shell_syntax(name) &&
-                             !has_shell_syntax(value.substr(0, comment));
-    if (mentions_assignment(has_comment ? value.substr(0, comment) : line)) refuse_shell_syntax();
+    // A '#' begins a comment only if nothing before it can quote it, apart from a closed value.
+    const auto start = line.size() - value.size();
+    const auto after_quotes =
+        is_quoted && end_of_quotes != value.npos ? start + end_of_quotes + 2 : 0;
+    const auto hash = std::min(line.find(" #", after_quotes), line.find("\t#", after_quotes));
+    constexpr auto quoting = "'\"\\`{(";
+    const bool is_comment = name.find_first_of(quoting) == name.npos &&
+                            line.find_first_of(quoting, after_quotes) > hash;
+    if (mentions_assignment(is_comment ? line.substr(0, hash) : line)) refuse_shell_syntax();
     // In `grep "NAME=" file`, the quotation mark after the '=' does not begin a value.
     if (end_of_quotes == value.npos && std::ranges::count(name, value.front()) % 2 == 0)
       open_quote_ = value.front();
