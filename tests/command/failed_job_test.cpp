@@ -89,6 +89,18 @@ TEST_F(FailedJob, RunNamesAndLeavesAStepThatOutlastsTheGrace) {
   }
 }
 
+/// Without a grace, redis-lock can exit while the guardian is still reporting the step.
+TEST_F(FailedJob, RunLeavesItsStepWhicheverProcessEndsFirst) {
+  for (int run = 0; run < 300 && !HasFailure(); ++run) {
+    EXPECT_EQ(status_of({"run", "--grace", "0", name, "--", "/bin/sh", "-c",
+                         "sleep 60 & echo $! > step; exit 3"}),
+              3);
+    const int step = pid_in("step");
+    ASSERT_TRUE(is_alive(step)) << "in run " << run;
+    ::kill(step, SIGKILL);
+  }
+}
+
 TEST_F(FailedJob, OnceNamesAndTerminatesAStepThatOutlastsTheGrace) {
   EXPECT_EQ(status_of(job({"once", "--grace", "1s"})), 3);
   EXPECT_THAT(err(), HasSubstr("are being ended: " + step_in_message()));
