@@ -4,11 +4,10 @@
 
 #include <cstddef>
 #include <initializer_list>
-#include <iterator>
 #include <string>
 #include <type_traits>
 #include <utility>
-#include <vector>
+#include <vector>  // also declares std::iterator_traits; <iterator> would pull in the streams
 
 namespace redis_lock::detail {
 
