@@ -7,6 +7,7 @@
 #include <memory>
 #include <utility>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 
@@ -63,12 +64,8 @@ class ProcessLocalBase : Pinned {
 
   /// Returns the state of this process, and creates it on the first access in a forked child.
   [[nodiscard]] void* get() {
-    auto current = current_.load(std::memory_order_acquire);
-    if (current->generation == generation()) return current->state.get();
-    std::unique_ptr<ProcessState> fresh{new ProcessState{generation(), make_state_()}};
-    if (!current_.compare_exchange_strong(current, fresh.get())) return current->state.get();
-    keep_reachable(current);
-    return fresh.release()->state.get();
+    auto* const current = current_.load(std::memory_order_acquire);
+    return current->generation == generation() ? current->state.get() : replace(current);
   }
   /// Returns whether the current state was created by this process. If not, the next access creates
   /// fresh state.
@@ -86,6 +83,14 @@ class ProcessLocalBase : Pinned {
     unsigned generation;  // the generation() in which the state was created
     std::shared_ptr<void> state;
   };
+
+  /// Replaces the `inherited` state, unless another thread is faster, and returns the new state.
+  [[nodiscard]] REDIS_LOCK_RARELY_CALLED void* replace(ProcessState* inherited) {
+    std::unique_ptr<ProcessState> fresh{new ProcessState{generation(), make_state_()}};
+    if (!current_.compare_exchange_strong(inherited, fresh.get())) return inherited->state.get();
+    keep_reachable(inherited);
+    return fresh.release()->state.get();
+  }
 
   const std::atomic<unsigned>& fork_count_ = ForkCounter::forks;
   const MakeState make_state_;
