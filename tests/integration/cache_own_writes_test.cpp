@@ -1,5 +1,6 @@
 // The result of create() replaces what create() itself has written under its key.
 
+#include <stdexcept>
 #include <string>
 
 #include "support/integration.hpp"
@@ -48,6 +49,33 @@ TEST_F(CacheOwnWrite, ToAnotherKeyDoesNotUndoTheValueOfAnotherCaller) {
 TEST_F(CacheOwnWrite, WithoutTheLockIsRemoved) {
   compute_without_lock([](Lock&) {});
   EXPECT_EQ(cache.get(name), std::nullopt);
+}
+
+TEST_F(CacheOwnWrite, WithoutTheLockIsRemovedAfterAnException) {
+  EXPECT_THROW(compute_without_lock([](Lock&) { throw std::out_of_range{"no such row"}; }),
+               std::out_of_range);
+  EXPECT_EQ(cache.get(name), std::nullopt);
+}
+
+TEST_F(CacheOwnWrite, AfterALossIsRemoved) {
+  auto options = redis_lock::Options::without_renewal();
+  options.expire = 50ms;
+  const auto create = [&](Lock& lock) {
+    EXPECT_TRUE(eventually([&] { return !lock.owns_lock(); }));
+    cache.set(name, "provisional", 1h);
+    return std::string{"final"};
+  };
+  EXPECT_EQ(cache.get_or_create(name, 1h, create, options), "final");
+  EXPECT_EQ(cache.get(name), std::nullopt);
+}
+
+TEST_F(CacheOwnWrite, OfTheHolderStaysAfterAnException) {
+  const auto create = [&]() -> std::string {
+    cache.set(name, "unavailable", 1h);
+    throw std::out_of_range{"no such row"};
+  };
+  EXPECT_THROW((void)cache.get_or_create(name, 1h, create), std::out_of_range);
+  EXPECT_EQ(cache.get(name), "unavailable");
 }
 
 TEST_F(CacheOwnWrite, WithoutTheLockSparesTheValueOfTheHolder) {

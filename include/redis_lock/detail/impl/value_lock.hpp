@@ -88,9 +88,10 @@ class ValueLock : public Lock {
   /// meanwhile. If the value is in another slot than the lock, does not check the lock, and wakes
   /// no waiter.
   void store_unless_newer(std::string_view value, std::chrono::milliseconds ttl);
-  /// Removes a value other than `result` that compute() has set without the lock. That value keeps
-  /// the holder's result out, and would stay. `result` may be outdated, and so cannot replace it.
-  void erase_provisional_value(std::string_view result);
+  /// Removes the value that compute() has set itself, unless that is its `result`, which is missing
+  /// after an exception. Call it if the lock is not held. Such a value keeps the holder's result
+  /// out, and would stay. `result` may be outdated, and so cannot replace it.
+  void erase_provisional_value(std::optional<std::string_view> result);
   /// Returns what owns_lock() would, but does not count a loss as shown to the application.
   [[nodiscard]] bool is_held() const noexcept;
   /// Returns whether one of the application's callbacks will receive a loss of this lock.
@@ -105,9 +106,11 @@ class ValueLock : public Lock {
   void keep_reserved_until(Time time);
 
  private:
-  /// The only existing value that store_unless_newer() may replace: the one that is being
-  /// refreshed, or the one that the function of compute() has set itself. Has no value otherwise.
+  /// The value that is being refreshed, if there is one.
   Found replaceable_;
+  /// The latest value that the function of compute() has set itself, if any. store_unless_newer()
+  /// replaces only this value, or else only `replaceable_`.
+  std::optional<std::string> own_value_;
 };
 
 /// The lock and the marker of one call_once(). The marker records that the function has run, and is
