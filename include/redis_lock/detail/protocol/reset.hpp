@@ -162,18 +162,18 @@ template <class Link>
     const auto reply = evaluate(link, {&release_quietly_script, {string_key_of(keys)}, {id, {}}});
     has_freed = script_result_of(reply, "the release script") == ScriptResult::ok;
   }
-  Commands removals, signals;
+  Commands removals, wake_ups;
   for (const auto& id : holders.members)
     removals.add({"ZREM", set_key_of(keys), id, id + std::string{placeholder_suffix}});
   for (const auto& reply : removals.empty() ? Replies{} : link.exchange(removals)) {
     if (integer_of(reply, "ZREM") == 0) continue;
     has_freed = true;
-    if (keys.kind == Keys::Kind::permit) add_signal(signals, keys.signal, signal_expire, false);
+    if (keys.kind == Keys::Kind::permit) add_signal(wake_ups, keys.signal, signal_expire, false);
   }
-  if (signals.empty()) add_signal(signals, keys.signal, signal_expire);
+  if (wake_ups.empty()) add_signal(wake_ups, keys.signal, signal_expire);
   if (!keys.readers_gone_signal.empty())
-    add_signal(signals, keys.readers_gone_signal, signal_expire);
-  for (const auto& reply : link.exchange(signals)) expect_no_error(reply);
+    add_signal(wake_ups, keys.readers_gone_signal, signal_expire);
+  for (const auto& reply : link.exchange(wake_ups)) expect_no_error(reply);
   return has_freed;
 }
 
