@@ -18,6 +18,7 @@
 #include <system_error>
 #include <utility>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/exit_state.hpp>
@@ -352,7 +353,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     return delivering_thread_ == 0 && phase_ == Phase::open && next_deliverable() != queue_.end();
   }
   /// Removes a notification from the queue, and delivers it. Unlocks the mutex meanwhile.
-  void deliver(std::unique_lock<std::mutex>& guard, Notifications::iterator position) noexcept {
+  REDIS_LOCK_RARELY_CALLED void deliver(std::unique_lock<std::mutex>& guard,
+                                        Notifications::iterator position) noexcept {
     Notifications one;
     one.splice(one.end(), queue_, position);
     deliver(guard, one.front());
@@ -361,7 +363,8 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     guard.lock();
   }
   /// Invokes the callbacks for one notification on this thread. Unlocks the mutex meanwhile.
-  void deliver(std::unique_lock<std::mutex>& guard, const Notification& report) noexcept {
+  REDIS_LOCK_RARELY_CALLED void deliver(std::unique_lock<std::mutex>& guard,
+                                        const Notification& report) noexcept {
     auto event = report.event;
     event.name = name_;
     event.duration = std::max(event.duration, event.duration.zero());  // a coarse clock may lag

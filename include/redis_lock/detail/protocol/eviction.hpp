@@ -7,6 +7,7 @@
 #include <string>
 #include <string_view>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
@@ -19,7 +20,8 @@ namespace redis_lock::detail {
 inline void add_eviction_check(Commands& commands) { commands.add({"INFO", "memory"}); }
 
 /// Returns the value of the field `name` in a reply to INFO, or an empty text if it has none.
-[[nodiscard]] inline std::string_view info_field(const Reply& info, const std::string& name) {
+[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline std::string_view info_field(const Reply& info,
+                                                                          const std::string& name) {
   const auto label = '\n' + name + ':';
   const auto at = info.text.find(label);
   if (at == std::string::npos) return {};
@@ -29,7 +31,8 @@ inline void add_eviction_check(Commands& commands) { commands.add({"INFO", "memo
 
 /// Returns a final Failure if `info` shows a memory limit and a policy that evicts keys. Returns
 /// nothing for any other reply, because many proxies and ACLs refuse INFO or shorten its reply.
-[[nodiscard]] inline std::optional<Failure> eviction_refusal_of(const Reply& info) {
+[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline std::optional<Failure> eviction_refusal_of(
+    const Reply& info) {
   const auto limit = info_field(info, "maxmemory");
   const auto policy = info_field(info, "maxmemory_policy");
   if (limit.empty() || limit == "0" || policy.empty() || policy == "noeviction")
@@ -43,7 +46,7 @@ inline void add_eviction_check(Commands& commands) { commands.add({"INFO", "memo
 
 /// Returns `failure`, which has ended an attempt that carried the check. If the connection was
 /// closed, adds advice, because some proxies hang up on a command that they do not support.
-[[nodiscard]] inline Failure with_advice_on_info(const Failure& failure) {
+[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline Failure with_advice_on_info(const Failure& failure) {
   if (failure.code() != errc::connection_failed || !failure.is_transient()) return failure;
   return failure.with_message(std::string{failure.what()} +
                               " (if a proxy hangs up only on INFO, see allow_eviction)");

@@ -10,6 +10,7 @@
 #include <utility>
 #include <vector>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
@@ -94,8 +95,9 @@ enum class ScriptResult {
 /// writer that waits for the last reader. Scripts are sent as text, so that NOSCRIPT cannot put the
 /// release after the attempt. `signal_expire` is the lifetime in milliseconds of a signal that
 /// wakes a waiter.
-inline void add_silent_release(Commands& commands, const Keys& keys, std::string_view id,
-                               std::string_view signal_expire) {
+REDIS_LOCK_RARELY_CALLED inline void add_silent_release(Commands& commands, const Keys& keys,
+                                                        std::string_view id,
+                                                        std::string_view signal_expire) {
   if (keys.kind == Keys::Kind::permit) {
     commands.add({"ZREM", keys.lock, id});
   } else if (keys.kind == Keys::Kind::reading) {
