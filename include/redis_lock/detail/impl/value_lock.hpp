@@ -88,9 +88,9 @@ class ValueLock : public Lock {
   /// meanwhile. If the value is in another slot than the lock, does not check the lock, and wakes
   /// no waiter.
   void store_unless_newer(std::string_view value, std::chrono::milliseconds ttl);
-  /// Removes the value that compute() has set itself, unless that is its `result`, which is missing
-  /// after an exception. Call it if the lock is not held. Such a value keeps the holder's result
-  /// out, and would stay. `result` may be outdated, and so cannot replace it.
+  /// Removes a value that compute() has set itself, unless it equals `result`. After an exception,
+  /// `result` is empty. Call this if the lock is not held: the value would keep the holder from
+  /// storing its result, and would stay. `result` may be outdated, so it must not be stored.
   void erase_provisional_value(std::optional<std::string_view> result);
   /// Returns what owns_lock() would, but does not count a loss as shown to the application.
   [[nodiscard]] bool is_held() const noexcept;

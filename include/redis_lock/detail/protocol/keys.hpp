@@ -89,7 +89,7 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
   return key.substr(endpoint.key_namespace.empty() ? 0 : endpoint.key_namespace.size() + 1);
 }
 
-/// Not inlined, because keys_of() would contain a copy for each key.
+/// Returns `prefix` + `name`. If inlined, keys_of() would contain this code once for each key.
 [[nodiscard]] REDIS_LOCK_NOT_INLINED inline std::string prefixed(std::string_view prefix,
                                                                  const std::string& name) {
   return std::string(prefix) + name;

@@ -39,7 +39,7 @@ namespace redis_lock::detail {
   return parts;
 }
 
-/// Returns what std::to_string() does, whose code would be copied into each caller.
+/// Returns `number` in decimal. Unlike std::to_string(), adds no inlined code to its callers.
 [[nodiscard]] REDIS_LOCK_NOT_INLINED inline std::string decimal_text(long long number) {
   return std::to_string(number);
 }
