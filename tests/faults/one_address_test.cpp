@@ -169,6 +169,19 @@ TEST_F(UnsavingPrimary, DoesNotMakeThePoolGrow) {
   EXPECT_TRUE(eventually([&] { return old.info("connected_clients") == 2; }));
 }
 
+TEST_F(UnsavingPrimary, DoesNotCostAConnectionForEachCall) {
+  fail_a_snapshot();
+  const auto before = old.info("total_connections_received");
+  const auto began = steady_clock::now();
+  for (int i = 0; i < 500; ++i) expect_misconf();
+  EXPECT_LE(old.info("total_connections_received") - before,
+            35 + (steady_clock::now() - began) / 100ms);
+
+  fail_over();
+  std::this_thread::sleep_for(100ms);
+  EXPECT_TRUE((Lock{client, "job"}.try_lock()));
+}
+
 TEST_F(UnsavingPrimary, DoesNotHideTheHolderFromAReset) {
   Lock lock{client, "job"};
   EXPECT_FALSE(lock.locked());

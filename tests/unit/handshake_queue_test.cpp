@@ -67,7 +67,8 @@ class Caller {
 
   Balancer& balancer_;
   const OperationParameters limits_{balancer_.endpoint.retry_for};
-  RetryPolicy policy_{limits_, balancer_.endpoint};
+  SecondOpinions second_opinions_;
+  RetryPolicy policy_{limits_, balancer_.endpoint, second_opinions_};
   std::optional<QueuedHandshake> queued_;
   Time next_attempt_at_{}, handshake_ends_at_ = never;
   bool is_answered_ = false;

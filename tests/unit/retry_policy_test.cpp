@@ -61,7 +61,8 @@ std::string decision_after(const Call& call, const std::vector<Attempt>& attempt
   redis_lock::Endpoint endpoint;
   if (call.has_cluster) endpoint.cluster = {{"node", 1}};
   const OperationParameters limits{call.retry_for, after(start, call.deadline)};
-  RetryPolicy policy{limits, endpoint};
+  SecondOpinions second_opinions;
+  RetryPolicy policy{limits, endpoint, second_opinions};
   std::string when;
   auto now = start;
   for (const auto& [cause, link, ends_at] : attempts) {
@@ -161,6 +162,20 @@ TEST(RetryPolicies, DecideAsTheTableSays) {
     ++number;
     EXPECT_EQ(decision_after(call, attempts), decision) << "row " << number;
   }
+}
+
+TEST(SecondOpinion, IsLimitedOnlyWhileTheErrorIsConfirmed) {
+  SecondOpinions opinions;
+  const auto count_allowed = [&](milliseconds at) {
+    int allowed = 0;
+    for (int i = 0; i < 1000; ++i) allowed += opinions.try_begin(start + at) ? 1 : 0;
+    return allowed;
+  };
+  EXPECT_EQ(count_allowed(0s), 1000);
+  opinions.on_error_confirmed(start);
+  EXPECT_EQ(count_allowed(0s), 30);
+  EXPECT_EQ(count_allowed(1s), 10);
+  EXPECT_EQ(count_allowed(3s), 1000);
 }
 
 }  // namespace
