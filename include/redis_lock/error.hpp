@@ -62,7 +62,7 @@ class Category final : public std::error_category {
  public:
   [[nodiscard]] const char* name() const noexcept override { return "redis_lock"; }
 
-  [[nodiscard]] REDIS_LOCK_RARELY_CALLED std::string message(int value) const override {
+  [[nodiscard]] std::string message(int value) const override {
     switch (static_cast<errc>(value)) {
       case errc::not_owned: return "the lock is not held by this object";
       case errc::lease_lost: return "the lease ended or the lock changed hands";

@@ -9,7 +9,6 @@
 #include <string>
 #include <string_view>
 
-#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/exit_state.hpp>
 #include <redis_lock/detail/base/system.hpp>
@@ -23,7 +22,7 @@ namespace redis_lock::detail {
 /// Takes the place of an empty Options::on_error: writes the error to the standard error, as one
 /// line. An outage fails every request, so the number of lines in each period is limited, and the
 /// last of them says so. During exit(), the stream may be closed or reused, so nothing is written.
-REDIS_LOCK_RARELY_CALLED inline void print_error(const Error& error) noexcept try {
+inline void print_error(const Error& error) noexcept try {
   constexpr std::chrono::seconds period_length{10};
   constexpr unsigned lines_per_period = 10;
   constexpr std::size_t longest_text = 440;  // the whole line must fit one atomic write to a pipe

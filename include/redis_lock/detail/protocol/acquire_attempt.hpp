@@ -12,26 +12,24 @@
 #include <string_view>
 #include <utility>
 
-#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/eviction.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
-#include <redis_lock/detail/protocol/text.hpp>
 #include <redis_lock/options.hpp>
 
 namespace redis_lock::detail {
 
 /// Formats a BLPOP timeout in seconds. A `time` of 1 ms becomes "0.0011". Avoids printf(), which
 /// would use the decimal point of the locale.
-[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline std::string format_blpop_timeout(milliseconds time) {
+[[nodiscard]] inline std::string format_blpop_timeout(milliseconds time) {
   // Redis from 6.0 until January 2023 rounds 0.001 down to 0, which blocks forever (redis/redis
   // issue 11687).
   if (time == milliseconds{1}) return "0.0011";
-  auto text = decimal_text(time.count() / 1000);
-  const auto fraction = decimal_text(time.count() % 1000);
+  auto text = std::to_string(time.count() / 1000);
+  const auto fraction = std::to_string(time.count() % 1000);
   return text.append(".").append(3 - fraction.size(), '0').append(fraction);
 }
 

@@ -11,7 +11,6 @@
 #include <utility>
 #include <vector>
 
-#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/protocol/limits.hpp>
 #include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/endpoint.hpp>
@@ -89,18 +88,12 @@ inline constexpr std::array all{gate, readers, signal, drained, fence, permits, 
   return key.substr(endpoint.key_namespace.empty() ? 0 : endpoint.key_namespace.size() + 1);
 }
 
-/// Returns `prefix` + `name`. If inlined, keys_of() would contain this code once for each key.
-[[nodiscard]] REDIS_LOCK_NOT_INLINED inline std::string prefixed(std::string_view prefix,
-                                                                 const std::string& name) {
-  return std::string(prefix) + name;
-}
-
 /// Returns the Redis keys for acquiring `name` as `kind`. Each key is a prefix followed by `name`.
 /// A Lock takes its prefixes from `options`, and the other kinds have fixed ones. `capacity` is the
 /// number of permits of a Semaphore, and is ignored for the other kinds.
 [[nodiscard]] inline Keys keys_of(const std::string& name, const Options& options,
                                   Keys::Kind kind = Keys::Kind::lock, std::size_t capacity = 0) {
-  const auto key = [&](std::string_view prefix) { return prefixed(prefix, name); };
+  const auto key = [&](std::string_view prefix) { return std::string(prefix) + name; };
   const auto fence = [&](std::string_view prefix) {
     return options.fencing ? key(prefix) : std::string{};
   };

@@ -8,8 +8,6 @@
 #include <string>
 #include <string_view>
 
-#include <redis_lock/detail/base/config.hpp>
-
 namespace redis_lock::detail {
 namespace size_limit {
 
@@ -36,25 +34,18 @@ inline constexpr int reply_depth = 256;
 
 }  // namespace size_limit
 
-[[noreturn]] REDIS_LOCK_RARELY_CALLED inline void refuse_argument(const char* complaint) {
-  throw std::invalid_argument(std::string("redis_lock: ") + complaint);
-}
-
 /// Throws std::invalid_argument with the message "redis_lock: " + `complaint`, unless `good` is
 /// true.
 inline void require(bool good, const char* complaint) {
-  if (!good) refuse_argument(complaint);
-}
-
-[[noreturn]] REDIS_LOCK_RARELY_CALLED inline void refuse_size(const char* what, std::size_t limit) {
-  throw std::invalid_argument(std::string("redis_lock: ") + what + " is longer than the limit of " +
-                              std::to_string(limit >> 20) + " MiB");
+  if (!good) throw std::invalid_argument(std::string("redis_lock: ") + complaint);
 }
 
 /// Throws std::invalid_argument if `text` has more than `limit` bytes. The message calls the text
 /// `what`, and does not quote it.
 inline void require_size(const char* what, std::string_view text, std::size_t limit) {
-  if (text.size() > limit) refuse_size(what, limit);
+  if (text.size() <= limit) return;
+  throw std::invalid_argument(std::string("redis_lock: ") + what + " is longer than the limit of " +
+                              std::to_string(limit >> 20) + " MiB");
 }
 
 }  // namespace redis_lock::detail

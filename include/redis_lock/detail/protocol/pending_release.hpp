@@ -23,7 +23,6 @@
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
-#include <redis_lock/detail/protocol/text.hpp>
 
 namespace redis_lock::detail {
 
@@ -109,7 +108,7 @@ class PendingRelease : Pinned {
     min_hold_left_.clear();
     if (target_->min_hold_until != Time::min()) {
       const auto left = time_until(target_->min_hold_until, Time::clock::now());
-      if (left > left.zero()) min_hold_left_ = decimal_text(left.count());
+      if (left > left.zero()) min_hold_left_ = std::to_string(left.count());
     }
     if (target_->signal_expire.empty())
       return {&release_quietly_script, {target_->keys->lock}, {target_->id, min_hold_left_}};
