@@ -31,6 +31,14 @@ TEST(ServerText, IsEscapedAndCutInEachKindOfFailure) {
   }
 }
 
+TEST(ServerText, IsCutOnlyIfItDoesNotFit) {
+  EXPECT_EQ(quotation_of("ab\ncd", 8), "ab\\x0acd");
+  EXPECT_EQ(quotation_of("ab\ncd", 7), "ab\\x0ac...");
+  EXPECT_EQ(quotation_of("ab\ncd", 5), "ab...");
+  EXPECT_EQ(visible_text("ab\n\xc3\xa9", 5), "ab?\xc3\xa9");
+  EXPECT_EQ(visible_text("ab\n\xc3\xa9", 4), "ab?...");
+}
+
 TEST(ServerText, KeepsTheAdviceAfterTheCut) {
   const auto failure = failure_of(error_with_text("CROSSSLOT " + std::string(100'000, 'x')));
   EXPECT_THAT(failure.what(), ::testing::HasSubstr("x... (all keys must be in one slot"));

@@ -14,7 +14,6 @@
 #include <utility>
 #include <vector>
 
-#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 
 namespace redis_lock::detail {
@@ -37,11 +36,6 @@ namespace redis_lock::detail {
   for (std::size_t begin = 0; begin <= text.size(); begin += parts.back().size() + 1)
     parts.push_back(text.substr(begin, text.find(separator, begin) - begin));
   return parts;
-}
-
-/// Returns `number` in decimal. Unlike std::to_string(), adds no inlined code to its callers.
-[[nodiscard]] REDIS_LOCK_NOT_INLINED inline std::string decimal_text(long long number) {
-  return std::to_string(number);
 }
 
 /// The forms that duration_of() accepts, for an error about a text that it refuses.
@@ -87,8 +81,7 @@ inline constexpr const char* duration_forms =
 /// If `text` begins with an invisible UTF-8 character, returns that character's size in bytes.
 /// Otherwise returns 0. A plain space does not count as invisible. Neither do the zero-width
 /// joiners, which some languages use within words.
-[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline std::size_t invisible_prefix_size(
-    std::string_view text) {
+[[nodiscard]] inline std::size_t invisible_prefix_size(std::string_view text) {
   using Range = std::pair<std::string_view, std::string_view>;
   for (const auto& [first, last] :
        {Range{{"\0", 1}, "\x1f"}, Range{"\x7f", "\x7f"}, Range{"\xc2\x80", "\xc2\xa0"},
@@ -103,8 +96,7 @@ inline constexpr const char* duration_forms =
 
 /// If `text` begins with a valid and visible UTF-8 character, returns that character's size in
 /// bytes. Otherwise returns 0.
-[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline std::size_t visible_prefix_size(
-    std::string_view text) {
+[[nodiscard]] inline std::size_t visible_prefix_size(std::string_view text) {
   if (invisible_prefix_size(text) > 0) return 0;
   using Range = std::pair<std::string_view, std::string_view>;
   const auto continues = [](char byte) { return (byte & 0xc0) == 0x80; };
@@ -120,26 +112,42 @@ inline constexpr const char* duration_forms =
   return 0;
 }
 
-/// Returns `text` for a message, with a '?' for each byte that is not part of a visible UTF-8
-/// character. A text of more than `most` bytes is cut between two characters, and ends with "...".
-[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline std::string visible_text(
-    std::string_view text, std::size_t most = std::string::npos) {
+/// Returns `text` for a message. Each byte that is not part of a visible UTF-8 character is
+/// replaced by the string `escape(byte)`. A result of more than `most` bytes is cut between two
+/// characters, and ends with "...".
+[[nodiscard]] inline std::string escaped_text(std::string_view text, std::size_t most,
+                                              std::string (*escape)(unsigned char)) {
+  const auto is_plain = [](char byte) { return byte >= ' ' && byte <= '~'; };
   std::string shown;
-  while (shown.size() < text.size()) {
-    const auto rest = text.substr(shown.size());
-    const auto size = visible_prefix_size(rest);
-    const auto character = size > 0 ? rest.substr(0, size) : "?";
+  for (;;) {
+    // Plain ASCII is copied in one piece, because a server can refuse thousands of renewals at
+    // once.
+    const auto fitting = text.substr(0, most - shown.size());
+    const auto plain = static_cast<std::size_t>(
+        std::find_if_not(fitting.begin(), fitting.end(), is_plain) - fitting.begin());
+    shown += text.substr(0, plain);
+    text.remove_prefix(plain);
+    if (text.empty()) return shown;
+    const auto size = visible_prefix_size(text);
+    const auto character = size > 0 ? std::string{text.substr(0, size)}
+                                    : escape(static_cast<unsigned char>(text.front()));
     if (shown.size() + character.size() > most) return shown + "...";
     shown += character;
+    text.remove_prefix(std::max<std::size_t>(size, 1));
   }
-  return shown;
+}
+
+/// Returns the escaped_text() of `text`, with a '?' for each byte that is not visible.
+[[nodiscard]] inline std::string visible_text(std::string_view text,
+                                              std::size_t most = std::string::npos) {
+  return escaped_text(text, most, [](unsigned char) { return std::string{"?"}; });
 }
 
 /// Returns a host or the name of a master for a message. A mistake in a URI can put credentials or
 /// parameters into such a name. So a name that contains `user:password@` becomes "***". In any
 /// other name, "***" replaces the text after the first of the `separators`.
-[[nodiscard]] REDIS_LOCK_RARELY_CALLED inline std::string without_misplaced_password(
-    std::string_view name, const char* separators = "&;?= ") {
+[[nodiscard]] inline std::string without_misplaced_password(std::string_view name,
+                                                            const char* separators = "&;?= ") {
   if (name.find('@', name.find(':')) != name.npos) return "***";
   const auto end = name.find_first_of(separators);
   return end == name.npos ? visible_text(name) : visible_text(name.substr(0, end + 1)) + "***";
