@@ -133,23 +133,12 @@ TEST_F(Guarded, TakesItsArgumentsInAllFormsOfAVector) {
   expect_all_forms_of_a_vector(redis_lock::MultiLock{client, {name}});
 }
 
-/// Returns a call of `member` that keeps copies of its parameters, as a queue of tasks does.
-template <class Class, class... Parameters>
-auto stored_call(redis_lock::Reply (Class::*member)(Parameters...),
-                 std::decay_t<Parameters>... copies) {
-  return [member, copies...](Class& object) { return (object.*member)(copies...); };
-}
-
-TEST_F(Guarded, StoredArgumentsKeepTheirValues) {
-  std::vector<std::string> arguments{"first"};
-  const auto under_one = stored_call(&Lock::guarded_eval, "return ARGV[1]", {}, arguments);
-  const auto under_all =
-      stored_call(&redis_lock::MultiLock::guarded_eval, "return ARGV[1]", {}, arguments);
-  arguments.front() = "second";
-  redis_lock::MultiLock locks{client, {name}};
-  const std::lock_guard guard{locks};
-  EXPECT_EQ(under_one(locks.at(name)).text, "first");
-  EXPECT_EQ(under_all(locks).text, "first");
+TEST(GuardedArguments, InAVectorAreNotCopied) {
+  using redis_lock::detail::StringList;
+  static_assert(!std::is_copy_constructible_v<StringList>, "a stored copy would dangle");
+  const std::vector<std::string> arguments{"large"};
+  const StringList parameter{arguments};
+  EXPECT_EQ(&parameter.strings(), &arguments);
 }
 
 TEST_F(Guarded, SetStoresWithOrWithoutExpiry) {

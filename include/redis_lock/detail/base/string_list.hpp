@@ -9,6 +9,8 @@
 #include <utility>
 #include <vector>  // also declares std::iterator_traits; <iterator> would pull in the streams
 
+#include <redis_lock/detail/base/ownership.hpp>
+
 namespace redis_lock::detail {
 
 /// A parameter that accepts a std::vector<std::string> or a list of strings, but no list that
@@ -17,7 +19,9 @@ namespace redis_lock::detail {
 ///
 /// The check is in this class, because a second guarded_eval() would make `&Lock::guarded_eval`
 /// ambiguous in calls of std::async() and std::bind().
-class StringList : public std::vector<std::string> {
+///
+/// The object may refer to the caller's vector, so it cannot be copied for a later call.
+class StringList : Pinned {
   using Strings = std::vector<std::string>;
 
  public:
@@ -42,17 +46,26 @@ class StringList : public std::vector<std::string> {
   };
 
   StringList() = default;
-  StringList(std::initializer_list<Element> list) : Strings(list.begin(), list.end()) {}
+  StringList(std::initializer_list<Element> list) : own_(list.begin(), list.end()) {}
   template <class Iterator, class = typename std::iterator_traits<Iterator>::iterator_category>
-  StringList(Iterator first, Iterator last) : Strings(first, last) {}
-  /// Accepts a vector, or an application's type that converts to a vector. Keeps a copy, because
-  /// generic code may store a parameter for a later call.
-  template <class Other, class = std::enable_if_t<std::is_convertible_v<Other, Strings> &&
-                                                  !std::is_same_v<std::decay_t<Other>, StringList>>>
+  StringList(Iterator first, Iterator last) : own_(first, last) {}
+  /// Accepts a vector without copying it, or an application's type that converts to a vector. A
+  /// constructor that is not a template would also accept `{{number, text}}`.
+  template <class Other, class = std::enable_if_t<std::is_convertible_v<Other, Strings>>>
   StringList(Other&& other) {
-    Strings converted = std::forward<Other>(other);
-    swap(converted);
+    if constexpr (std::is_same_v<std::decay_t<Other>, Strings>) {
+      strings_ = &other;
+    } else {
+      Strings converted = std::forward<Other>(other);
+      own_.swap(converted);
+    }
   }
+
+  [[nodiscard]] const Strings& strings() const noexcept { return *strings_; }
+
+ private:
+  Strings own_;                     // the strings, unless the caller has passed a vector
+  const Strings* strings_ = &own_;  // `own_`, or the caller's vector
 };
 
 }  // namespace redis_lock::detail

@@ -145,7 +145,7 @@ REDIS_LOCK_DEFINITION std::vector<detail::LockState<detail::SingleServer>*> Mult
 REDIS_LOCK_DEFINITION Reply MultiLock::guarded_eval(std::string_view script,
                                                     const detail::StringList& keys,
                                                     const detail::StringList& arguments) {
-  return detail::guarded_eval(states(), script, keys, arguments);
+  return detail::guarded_eval(states(), script, keys.strings(), arguments.strings());
 }
 
 REDIS_LOCK_DEFINITION Reply MultiLock::guarded_once(const std::string& result_key,
@@ -153,7 +153,8 @@ REDIS_LOCK_DEFINITION Reply MultiLock::guarded_once(const std::string& result_ke
                                                     std::string_view script,
                                                     const detail::StringList& keys,
                                                     const detail::StringList& arguments) {
-  return detail::guarded_once(states(), result_key, ttl, script, keys, arguments);
+  return detail::guarded_once(states(), result_key, ttl, script, keys.strings(),
+                              arguments.strings());
 }
 
 REDIS_LOCK_DEFINITION Lock& MultiLock::at(std::string_view name) { return locks_[index_of(name)]; }
