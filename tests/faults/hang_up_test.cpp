@@ -37,6 +37,47 @@ TEST_F(HangUp, RevealsTheLossOfAPermit) {
   EXPECT_TRUE(eventually([&] { return errors.count() == 1; }));
 }
 
+TEST_F(HangUp, CostsOneRoundTripForEach64Locks) {
+  Proxy proxy{server.endpoint()};
+  const Client distant{proxy.uri("command_timeout=20s")};
+  std::deque<Lock> locks;
+  for (int i = 0; i < 640; ++i)
+    locks.emplace_back(distant, std::to_string(i), renewed_for(1h)).lock();
+  locks.front().extend();  // loads the script
+  proxy.delay_replies(20ms);
+  const auto before = proxy.round_trips();
+  proxy.drop_connections();
+  ASSERT_TRUE(eventually([&] { return distant.stats().renewed == 1 + locks.size(); }));
+  EXPECT_THAT(proxy.round_trips() - before, AllOf(Gt(9), Le(15)));
+  proxy.delay_replies(0ms);
+}
+
+TEST_F(HangUp, DoesNotMakeAnExtensionWaitForTheCheck) {
+  Proxy proxy{server.endpoint()};
+  Lock lock{proxy.uri("command_timeout=1m"), "job", errors.lost_from(leased_for(1h))};
+  lock.lock();
+  proxy.hold("EVALSHA");
+  proxy.drop_connections();
+  ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  const auto began = steady_clock::now();
+  lock.extend(2h);
+  EXPECT_LT(steady_clock::now() - began, soon);
+  proxy.deliver_held();
+  EXPECT_GT(lock.expires_at(), steady_clock::now() + 1h);
+}
+
+TEST_F(HangUp, DoesNotHideALossFromAnUnlockThatFollowsSoon) {
+  Lock lock{client, "job", leased_for(1h)};
+  for (const bool keeps_key : {true, false}) {
+    lock.lock();
+    std::this_thread::sleep_for(10ms);
+    keeps_key ? close_connections() : server.restart();
+    std::error_code error;
+    lock.unlock(error);
+    EXPECT_EQ(error, keeps_key ? std::error_code{} : errc::lease_lost);
+  }
+}
+
 TEST_F(HangUp, CountsIfAnotherCallMeetsItFirst) {
   Lock lock{client, "job", renewed_for(1h)};
   lock.lock();

@@ -31,7 +31,7 @@ class RenewedOnDemand {
     EXPECT_TRUE(lock.acquire("lock", never, never));
     return lock;
   }
-  void start_renewal() { client_->renewer()->renew_all_now(); }
+  void start_renewal() { client_->renewer()->check_all_leases(); }
   /// Renews all locks in one batch, and waits until each lock is renewed or lost.
   void renew() {
     std::vector<redis_lock::detail::Time> ends;
@@ -163,17 +163,17 @@ TEST_F(LeaseRequests, OfARenewalGainNoTimeBeforeTheReplyOrAfterALoss) {
 
 TEST(OddReplyToARenewal, GainsNoTime) {
   for (const std::string reply : {"+OK", "$-1", "$1\r\n0", "*0", ":4", "-ERR timed out"}) {
+    std::atomic<int> renewals{0};  // the second shows that the first reply has been applied
     const FakeServer server{FakeServer::each_command([&](const Command& command) -> std::string {
-      if (command.back() == "renew") return reply + "\r\n";
+      if (command.back() == "renew") return ++renewals, reply + "\r\n";
       return command.front() == "SET" ? "+OK\r\n" : ":0\r\n";
     })};
     RenewedOnDemand locks{server.uri("command_timeout=1m")};
     const auto lease = locks.acquire("name", 1h).latest_lease();
     const auto end = lease->owned_until();
     locks.start_renewal();
-    EXPECT_TRUE(eventually([&] {
-      return lease->is_lost() || lease->latest_renewal_failure() || lease->owned_until() != end;
-    }));
+    EXPECT_TRUE(eventually(
+        [&] { return lease->is_lost() || renewals > 1 || lease->owned_until() != end; }));
     EXPECT_EQ(lease->owned_until(), end) << reply;
   }
 }

@@ -81,7 +81,7 @@ TEST_P(RoleFault, ScriptsMayBeFlushedDuringAWait) {
 
 TEST_P(RoleFault, AWaiterSurvivesARestart) {
   servers.block();
-  LockActor user{role, servers.clients("retry_for=20s"), name, leased_for(60s)};
+  LockActor user{role, servers.clients("retry_for=20s"), name, renewed_for(5s)};
   auto waiter = user.start_acquire();
   ASSERT_TRUE(servers.are_waiting(1));
   servers.restart();

@@ -164,7 +164,7 @@ TEST_F(QuorumExtending, GivesANewLeaseOnEachNode) {
 TEST(QuorumRenewals, InOneBatchEachHaveTheirOwnResult) {
   struct RenewableLock : QuorumLock {
     using QuorumLock::QuorumLock;
-    void renew_all_locks() { state().backend().renewer()->renew_all_now(); }
+    void renew_all_locks() { state().backend().renewer()->check_all_leases(); }
   };
   QuorumServers nodes{3};
   const auto clients = nodes.clients();

@@ -276,6 +276,8 @@ TEST_F(ScriptEffects, OfProbingASet) {
     expect(two + " signal=[2]@9", arguments, "{0,50,'a',1,{'a','b'}}", two);
   expect_no_change(two, "77 inspect 3", "{1,0,'',0,{'a','b'}}");
   expect(two + " signal=[2]@9", "77 wake_first 5", "{2,0,'',1,{'a','b'}}", two + " signal=[3]@77");
+  expect(two, "77 wake_one 5", "{2,0,'',0,{'a','b'}}", two + " signal=[1]@77");
+  expect_no_change(two, "77 wake_one 2", "{0,50,'a',0,{'a','b'}}");
   expect("", "77 wake_first 100", "{2,0,'',0,{}}", "signal=[100]@77");
   expect("", "77 wake_first 101", "{3,0,'',0,{}}", "signal=[100]@77");
   std::ostringstream members, ids;

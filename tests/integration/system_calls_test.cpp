@@ -70,19 +70,33 @@ class SystemCalls : public OnRedis {
     counts = {};
   }
 
+  /// Returns the counts after a lock() and after its unlock(). Repeats a cycle that a busy machine
+  /// has delayed, because unlock() checks a connection that has been idle for some milliseconds.
+  static std::pair<Counts, Counts> count_quick_cycle(Lock& cycled) {
+    Counts locked;
+    EXPECT_TRUE(eventually([&] {
+      counts = {};
+      const auto began = steady_clock::now();
+      cycled.lock();
+      locked = counts;
+      cycled.unlock();
+      return steady_clock::now() - began < 4ms;
+    }));
+    return {locked, counts};
+  }
+
   redis_lock::Endpoint endpoint = redis_lock::Endpoint::parse(test_uri());
   std::optional<Lock> lock;
 };
 
 TEST_F(SystemCalls, ExchangeTakesOneSendAndOneReceive) {
   const int polls_for_each = endpoint.unix_socket.empty() ? 0 : 1;  // where that saves a wake-up
-  lock->lock();
-  EXPECT_EQ(counts.sends, 1);
-  EXPECT_EQ(counts.receives, 1);
-  lock->unlock();
-  EXPECT_EQ(counts.sends, 2);
-  EXPECT_EQ(counts.receives, 2);
-  EXPECT_EQ(counts.polls, 2 * polls_for_each);
+  const auto [locked, unlocked] = count_quick_cycle(*lock);
+  EXPECT_EQ(locked.sends, 1);
+  EXPECT_EQ(locked.receives, 1);
+  EXPECT_EQ(unlocked.sends, 2);
+  EXPECT_EQ(unlocked.receives, 2);
+  EXPECT_EQ(unlocked.polls, 2 * polls_for_each);
 }
 
 TEST_F(SystemCalls, BorrowedContextSetsNoSocketOption) {
@@ -109,12 +123,10 @@ TEST_F(SystemCalls, LongWaitOverABorrowedContextSendsOnlyKeepAlives) {
 
 TEST_F(SystemCalls, DeferredReleaseTakesOneSend) {
   Lock deferred{Client{endpoint}, name, with(&Options::deferred_unlock, true, leased_for(1min))};
-  deferred.lock();
-  const auto before = counts;
-  deferred.unlock();
-  EXPECT_EQ(counts.sends, before.sends + 1);
-  EXPECT_EQ(counts.receives, before.receives);
-  EXPECT_EQ(counts.polls, before.polls);
+  const auto [locked, unlocked] = count_quick_cycle(deferred);
+  EXPECT_EQ(unlocked.sends, locked.sends + 1);
+  EXPECT_EQ(unlocked.receives, locked.receives);
+  EXPECT_EQ(unlocked.polls, locked.polls);
 }
 
 }  // namespace

@@ -48,7 +48,8 @@
  *   - the threads of a process, and their gate;
  *   - renewals and extend(), which the model treats as a longer lease;
  *   - WAIT for replicas, which only makes fewer grants usable;
- *   - reset(), fencing, and a server's failover, restart or eviction.
+ *   - a restart of the server, which restart.pml models;
+ *   - reset(), fencing, and a server's failover or eviction.
  *
  * A deferred release is treated like any other. A process has at most one broken connection at a
  * time. It has three ids, and may reuse an id that is in no key and on no connection.

@@ -73,7 +73,7 @@ TEST(FormerMaster, HasItsLastGrantRenewedAtOnce) {
       [](const auto& batch, Time) { batch.front()->latest_renewal = {ScriptResult::gone}; }};
   const auto earlier = begin_lease(1h);
   earlier->end.on_granted(Time::clock::now() - 1ms, 1h);
-  renewals.renewer->renew_all_now();
+  renewals.renewer->check_all_leases();
   const auto later = begin_lease(1h);
   renewals.renewer->track_lease(later);
   renewals.renewer->track_lease(earlier);
@@ -94,7 +94,7 @@ TEST(FormerMaster, HasItsLastRenewalRepeatedAtOnce) {
   renewals.renewer->advance();  // the renewal stays in flight until the loop starts
   const auto sent_by = Time::clock::now();
   ASSERT_TRUE(eventually([&] { return Time::clock::now() > sent_by; }));
-  renewals.renewer->renew_all_now();
+  renewals.renewer->check_all_leases();
   renewals.renewer->start();
   EXPECT_TRUE(eventually([&] { return lease->is_lost(); }));
 }
@@ -162,8 +162,8 @@ TEST(FailedRenewal, IsNotBlamedForALossAfterItsRetryHasSucceeded) {
     }
   }};
   const auto lease = begin_lease(1h);
+  lease->extra_renewal_at = Time::clock::now();
   renewals.renewer->track_lease(lease);
-  renewals.renewer->renew_all_now();
   renewals.renewer->start();
   ASSERT_TRUE(eventually([&] { return attempts == 2 && !lease->is_renewal_in_flight; }));
   renewals.stop();
@@ -281,7 +281,7 @@ TEST(Renewal, ClaimsEachDueLeaseThatAnExtensionHasNotPaused) {
   const ImmediateRenewals renewals{nullptr};  // its loop is not started, so no renewal finishes
   const Leases leases{begin_lease(1h), begin_lease(1h), begin_lease(1h)};
   for (const auto& lease : leases) renewals.renewer->track_lease(lease);
-  renewals.renewer->renew_all_now();
+  renewals.renewer->check_all_leases();
   renewals.renewer->pause(*leases[1]);
   renewals.renewer->advance();
   EXPECT_TRUE(leases[0]->is_renewal_in_flight);
@@ -298,7 +298,7 @@ TEST(Renewal, WakesEachExtensionThatWaitsForItsBatch) {
   }};
   const Leases leases{begin_lease(1h), begin_lease(1h), begin_lease(1h)};
   for (const auto& lease : leases) renewals.renewer->track_lease(lease);
-  renewals.renewer->renew_all_now();
+  renewals.renewer->check_all_leases();
   renewals.renewer->advance();  // the renewals stay in flight until the loop starts
   std::vector<std::thread> extensions;
   for (const auto& lease : leases)
@@ -330,7 +330,7 @@ class SteppedRenewer : public ::testing::Test {
   ~SteppedRenewer() override { renewer->stop(); }
 
   void start_renewal() {
-    renewer->renew_all_now();
+    renewer->check_all_leases();
     renewer->advance();
   }
 
@@ -387,7 +387,8 @@ TEST_F(SteppedRenewer, RenewsTheLeaseThatFollowsAnUnlockedOne) {
   start_renewal();
   ASSERT_TRUE(next->is_renewal_in_flight);
   job->advance();
-  EXPECT_TRUE(next->extra_renewal_at == never) << "one extra renewal is enough";
+  EXPECT_TRUE(next->renewal_or_loss_due_at > Time::clock::now() + 1s)
+      << "one extra renewal is enough";
 }
 
 TEST_F(SteppedRenewer, SendsNoRenewalAfterMaxHoldForAShortExtension) {
@@ -402,7 +403,7 @@ TEST_F(SteppedRenewer, SendsNoRenewalAfterMaxHoldForAShortExtension) {
 }
 
 TEST_F(SteppedRenewer, DoesNotKeepTheLoopBusyWithAPausedLease) {
-  renewer->renew_all_now();
+  renewer->check_all_leases();
   const PauseRenewal pause{renewer.get(), lease};
   renewer->advance();
   EXPECT_TRUE(lease->renewal_or_loss_due_at > Time::clock::now());

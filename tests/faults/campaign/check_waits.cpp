@@ -177,11 +177,38 @@ class Waits : OneLock {
       const auto blocked = noticeable_part(idle, *operation);
       // Faults excuse a delay. For a writer, add_doubts() has already removed their times from
       // `idle`. It does not do so for a read lock or a permit, which others can take as well.
-      if (blocked.length() - times.disturbances.shared_with(blocked) <= bounds.idle) continue;
+      const auto excuses = with_restart_waits(times.disturbances, *operation);
+      if (blocked.length() - excuses.shared_with(blocked) <= bounds.idle) continue;
       report.findings.push_back({Violation::lost_wakeup, blocked.end,
                                  describe(timeline, *operation) + ": the lock was available for " +
                                      in_seconds(idle.length())});
     }
+  }
+
+  /// Returns `excuses`, and the times in which `wait` may be waiting for a holder that it presumes
+  /// erased by a restart. That needs a master without an AOF that has started during the wait.
+  /// Here, only a promoted replica can be such a master.
+  [[nodiscard]] Spans with_restart_waits(const Spans& excuses, const Operation& wait) const {
+    auto spans = excuses.merged();
+    const auto longest_wait = bounds.settle() + std::min(lock.lease, bounds.restart_wait);
+    for (const auto& fault : timeline.faults) {
+      if (fault.kind->has(FaultKind::promotes) && fault.concerns(name) &&
+          fault.span.meets(wait.span) && has_replica_started(wait, fault.span))
+        spans.push_back({fault.span.begin, fault.span.end + longest_wait});
+    }
+    return Spans{std::move(spans)};
+  }
+
+  /// Returns whether a replica may have started during `wait`, and before the `promotion`.
+  [[nodiscard]] bool has_replica_started(const Operation& wait, const Span& promotion) const {
+    const auto is_such_start = [&](const Fault& fault) {
+      return fault.kind->has(FaultKind::starts_replica) && fault.concerns(name) &&
+             fault.span.end + bounds.uptime_error > wait.span.begin &&
+             fault.span.begin < promotion.begin && fault.span.end < promotion.end;
+    };
+    const auto& harmless = timeline.harmless_faults;
+    return std::any_of(timeline.faults.begin(), timeline.faults.end(), is_such_start) ||
+           std::any_of(harmless.begin(), harmless.end(), is_such_start);
   }
 
   /// Returns the part of `free` in which `wait` can have noticed that the lock was free. Nothing
@@ -273,7 +300,8 @@ class Waits : OneLock {
       if (!operation->waits()) continue;
       if (is_hit_before_first_probe(*operation)) ++report.figures["waits hit before a probe"];
       if (operation->span.length() <= bounds.patience) continue;
-      const auto blockages = times.blockages_of(operation->process, bounds.settle());
+      const auto blockages =
+          with_restart_waits(times.blockages_of(operation->process, bounds.settle()), *operation);
       for (const auto& free : free_spans(operation->span)) {
         const auto blocked = noticeable_part(free, *operation);
         if (blocked.length() - blockages.shared_with(blocked) <= bounds.patience) continue;

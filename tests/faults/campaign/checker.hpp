@@ -59,6 +59,11 @@ struct Bounds {
   /// How much of the holder's lease an overtaken wait over a borrowed connection blocks for, at
   /// most.
   milliseconds lease_block{30'000};
+  /// The longest time for which a waiter keeps waiting beside a free lock after a restart.
+  milliseconds restart_wait{30'000};
+  /// How long after its start a server can still seem to have restarted during a wait. Redis
+  /// reports its uptime in whole seconds, and the library allows for that.
+  milliseconds uptime_error{2000};
   /// How long a reply may take without a fault. A waiter may hold the lock in Redis for this long
   /// before its call returns.
   milliseconds latency{300};

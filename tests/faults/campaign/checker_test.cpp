@@ -155,6 +155,23 @@ INSTANTIATE_TEST_SUITE_P(
          "2 calls 50-20000 what=try_lock_for outcome=busy; surveys 1000-19000 => nothing; "
          "quorum => stuck waiter; waiter-stop 5000-10000 process=1 => stuck waiter; "
          "waiter-stop 5000-10000 process=2 => nothing"},
+        {"StuckWaiterIsExcusedIfAReplicaStartedDuringTheWaitAndWasPromoted",
+         "1 holds 0-5000 lease=300000; promotion|handover 4900-5100; "
+         "2 calls 3000-60000 what=try_lock_for outcome=busy; surveys 6000-48000 => stuck waiter; "
+         "replacement|master-kill|replica-kill|start 1000-2000 => nothing; "
+         "surveys 49000-49000 => stuck waiter"},
+        {"StuckWaiterIsNotExcusedByAReplicaThatStartedEarlierOrLater",
+         "1 holds 0-5000 lease=300000; promotion 4900-5100; "
+         "2 calls 3000-60000 what=try_lock_for outcome=busy; surveys 6000-30000; "
+         "replacement 0-900; master-kill 4910-6000 => stuck waiter"},
+        {"StuckWaiterIsNotExcusedByARestartWithAnAof",
+         "1 holds 0-5000 lease=300000; start 0-2000; server-empty 4900-5100; "
+         "2 calls 3000-60000 what=try_lock_for outcome=busy; surveys 6000-30000 => stuck waiter"},
+        {"LostWakeupOfAReaderIsExcusedForOneLeaseAfterThePromotionOfANewReplica",
+         "1 holds 0-5000 lease=10000; handover 4900-5100; "
+         "2 calls 3000-19000 what=try_lock_for outcome=busy permits=any => lost wakeup; "
+         "replacement 3500-4500 => nothing; "
+         "3 calls 3000-20000 what=try_lock_for outcome=busy permits=any => lost wakeup"},
         {"LeftBehindIsNotExcusedByMovingSlots",
          "1 acquires 0-1 lease=300000; 1 unlocks 100-101 what=deferred_unlock; "
          "reshard|rebalance 50-5000; 1 seen 1-3000 => left behind"},

@@ -34,7 +34,11 @@ struct FaultKind {
     /// The library must work as if nothing had happened, so the fault is no excuse in any rule.
     harmless = 1U << 10,
     /// The library retries the error, so a later unlock() can repeat it.
-    retried = 1U << 11
+    retried = 1U << 11,
+    /// A replica starts without an AOF. After its promotion, it looks like a restarted master.
+    starts_replica = 1U << 12,
+    /// A replica has become the master.
+    promotes = 1U << 13
   };
 
   std::string_view name;
@@ -81,13 +85,13 @@ inline constexpr std::array fault_kinds{
     FaultKind{"link-lose-reply"},    // a connection is closed after a command has run
     FaultKind{"link-swallow"},       // a command runs, but its open connection stays unresponsive
 
-    // Faults of servers with replicas.
-    FaultKind{"master-kill"},  // SIGKILL, and a restart without the data, as a replica
+    // Faults of servers with replicas. A killed server restarts without its data, as a replica.
+    FaultKind{"master-kill", FaultKind::starts_replica},  // SIGKILL
     FaultKind{"master-stop"},  // SIGSTOP, which may or may not last until a failover
-    FaultKind{"replica-kill", FaultKind::harmless},  // SIGKILL, and a restart without the data
-    FaultKind{"replica-stop", FaultKind::harmless},  // SIGSTOP
-    FaultKind{"replacement"},  // a replica is replaced by one at a new address
-    FaultKind{"sentinel-stop", FaultKind::harmless},  // SIGSTOP of one sentinel
+    FaultKind{"replica-kill", FaultKind::harmless | FaultKind::starts_replica},  // SIGKILL
+    FaultKind{"replica-stop", FaultKind::harmless},                              // SIGSTOP
+    FaultKind{"replacement", FaultKind::starts_replica},  // a new replica, at a new address
+    FaultKind{"sentinel-stop", FaultKind::harmless},      // SIGSTOP of one sentinel
     FaultKind{"manual-failover"},  // SENTINEL FAILOVER, CLUSTER FAILOVER or REPLICAOF NO ONE
 
     // Faults of a cluster.
@@ -102,10 +106,13 @@ inline constexpr std::array fault_kinds{
 
     // A replica has become the master. The fault lasts from the last write that the replica had
     // received until the old master has stopped being a master.
-    FaultKind{"promotion", FaultKind::frees | FaultKind::forgets | FaultKind::observed},
-    FaultKind{"handover", FaultKind::observed},       // a coordinated failover, which loses no data
+    FaultKind{"promotion",
+              FaultKind::frees | FaultKind::forgets | FaultKind::observed | FaultKind::promotes},
+    // A coordinated failover, which loses no data.
+    FaultKind{"handover", FaultKind::observed | FaultKind::promotes},
     FaultKind{"machine-stall", FaultKind::observed},  // the machine was too busy to run a thread
-    FaultKind{"start", FaultKind::observed},          // not all workers have connected yet
+    // The servers have just started, and not all workers have connected yet.
+    FaultKind{"start", FaultKind::observed | FaultKind::starts_replica},
 };
 
 /// Returns the kind with this name. Throws std::runtime_error if there is none.

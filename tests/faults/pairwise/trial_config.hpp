@@ -8,6 +8,7 @@
 #include <cstdio>
 #include <fstream>
 #include <map>
+#include <optional>
 #include <string>
 
 #include "faults/campaign/shared_file.hpp"
@@ -93,6 +94,11 @@ struct TrialConfig {
   /// event loop that was stopped may receive a grant whose lease has expired.
   const bool may_lose = (is_quorum && many > 1 && suffers({"taken", "away"})) ||
                         (option == "no_renewal" && end == "stop");
+  /// Whether the restart rule applies: a waiter that finds its server restarted without an AOF, and
+  /// without the lock, keeps waiting until the holder unlocks or a lease has elapsed. The nodes of
+  /// the cluster have an AOF, and neither a QuorumLock nor a Cache follows the rule.
+  const bool has_restart_rule =
+      suffers({"empty", "away"}) && !is_cluster && !is_quorum && kind != "Cache";
 
   [[nodiscard]] bool on_loop() const { return on_asio() || wait == "coroutine"; }
   [[nodiscard]] bool on_asio() const { return wait == "asio" || wait == "awaitable"; }
@@ -180,6 +186,27 @@ struct TrialConfig {
   /// Returns how much longer than soon() a release may need after harmful trouble has ended. The
   /// Client resends it within a second, and must first find the master and connect to it.
   [[nodiscard]] milliseconds resend_time() const { return is_harmless ? 0ms : 1s + 4 * trip; }
+  /// Returns the shortest lease that the library must be able to keep. It grows with the distance:
+  /// a renewal may need five round trips, and a node of a quorum must reply within a tenth of the
+  /// lease. It also grows with a burst of waits: see docs/connections.md.
+  [[nodiscard]] milliseconds short_lease() const {
+    return (is_quorum ? 5000ms : 1500ms) + 12 * trip + burst_time;
+  }
+  /// Returns the lease that the program's waits ask for.
+  [[nodiscard]] milliseconds lease() const { return option == "short_lease" ? short_lease() : 30s; }
+  /// Returns whether a wait of the program can find its lock held.
+  [[nodiscard]] bool has_waiters() const {
+    return rival == "before" || (names != "own" && many > 1) || code == "again" || code == "drops";
+  }
+  /// Returns how many callers must be blocked at the server, or have ended their waits, to prove
+  /// that every remaining caller has found its lock held. Returns nothing if no count proves that,
+  /// because waits are added or cancelled at any time.
+  [[nodiscard]] std::optional<int> callers() const {
+    const bool adds_waits = code == "drops" || (code == "again" && rival != "before");
+    const bool cancels = code == "cancels" || end == "cancel" || end == "destroy" || end == "stop";
+    if (adds_waits || cancels) return std::nullopt;
+    return many + (rival != "behind" ? 0 : names == "own" ? many : 1);
+  }
 
   /// Returns the IP address of a server. Its third byte is the one-way delay in ms, which the
   /// delayed network applies. The factor "near" says which servers have no delay.
@@ -224,6 +251,8 @@ inline const TrialConfig& place = *new TrialConfig;  // leaked, for calls during
 
 inline constexpr int most_waits = 1500;
 inline constexpr int most_faults = 500;
+/// How much too early a BLPOP may time out, because its timeout is rounded.
+inline constexpr milliseconds timeout_tolerance{10};
 
 /// The state that the processes of a trial share, in a mapped file. A time of Time{} means that the
 /// event has not happened yet. The arrays of size most_waits are indexed by the number of a wait.
@@ -246,6 +275,12 @@ struct Board {
   std::atomic<Time> rival_begun[most_waits];  ///< when the rival began to wait for each lock
   /// When the program released the lock of each wait, and when the rival's wait for it ended.
   std::atomic<Time> unlocked[most_waits], next[most_waits];
+  std::atomic<Time> rival_unlocked[most_waits];  ///< with rival=before, when it released each lock
+  std::atomic<int> ended_waits;  ///< the program's waits that have ended, with or without a lock
+  /// A time just before the crash of the server. Set only if the restart rule applies.
+  std::atomic<Time> crashed;
+  /// Whether all callers that were still waiting at `crashed` had found their locks held.
+  std::atomic<bool> were_all_blocked;
   std::atomic<int> faults;
   std::array<char, 240> texts[most_faults];
 
@@ -257,6 +292,25 @@ struct Board {
   /// longest measured delay for each of about twenty steps, plus the trial's own load.
   [[nodiscard]] milliseconds slack() const {
     return 1000ms + 20 * std::min<milliseconds>(late, 300ms) + place.burst_time;
+  }
+  /// Returns whether the restart rule now keeps all callers of a lock from entering, provided that
+  /// the holder from before the crash has not unlocked.
+  [[nodiscard]] bool protects_holders() const {
+    return were_all_blocked && since(crashed) < place.lease() - timeout_tolerance;
+  }
+  /// Returns whether a release at the time `unlocked_at` must wake a waiter despite the restart.
+  /// The signal of an earlier release can be erased, or expire before the waiter has reconnected.
+  /// After a long outage, the waiter may also pause for longer than a signal lasts.
+  [[nodiscard]] bool must_wake_after_restart(Time unlocked_at) const {
+    const auto over = trouble_over.load();
+    return place.has_restart_rule && place.trouble == "empty" && over != Time{} &&
+           unlocked_at > over + place.connect_time() + place.burst_time;
+  }
+  /// Returns until when the restart rule may keep a wait of the program beside a free lock, because
+  /// no holder wakes it. Returns Time{} if that cannot happen.
+  [[nodiscard]] Time idle_until() const {
+    if (crashed.load() == Time{} || !place.has_waiters()) return Time{};
+    return must_wake_after_restart(rival_unlocked[0]) ? Time{} : crashed.load() + place.lease();
   }
 };
 /// The shared Board. Null until this process has mapped it.

@@ -123,13 +123,6 @@ class Call {
   const bool is_counted_;
 };
 
-/// Returns the shortest lease that the library must be able to keep. It grows with the distance: a
-/// renewal may need five round trips, and a node of a quorum must reply within a tenth of the
-/// lease. It also grows with a burst of waits: see docs/connections.md.
-inline milliseconds short_lease() {
-  return (place.is_quorum ? 5000ms : 1500ms) + 12 * place.trip + place.burst_time;
-}
-
 /// Returns the Options of this trial, with callbacks that report unexpected events as faults. The
 /// callbacks share the ownership of `keeps`.
 inline redis_lock::Options options_of(Object& object, const std::shared_ptr<void>& keeps = {}) {
@@ -140,7 +133,7 @@ inline redis_lock::Options options_of(Object& object, const std::shared_ptr<void
   if (option == "id") options.id = "host-1";  // all lock objects share it, like a host name
   if (option == "min_hold") options.min_hold = 500ms;
   if (option == "handoffs") options.local_handoffs = 5;
-  if (option == "short_lease") options.expire = short_lease();
+  if (option == "short_lease") options.expire = place.short_lease();
   options.fencing = option == "fencing";
   options.deferred_unlock = option == "deferred";
   options.auto_renewal = option != "no_renewal";

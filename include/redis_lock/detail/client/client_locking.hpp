@@ -73,13 +73,10 @@ class ClientAcquiring : public SingleServer::Acquiring {
 
  private:
   /// Wakes the next waiter, because this one took a release signal but did not take the lock.
-  void wake_next_waiter() noexcept try {
-    auto& outbox = client_.outbox();
-    const auto make = [&] {
+  void wake_next_waiter() noexcept {
+    client_.outbox().send_wake_up(lease_.keys->lock, [this] {
       return PendingRelease::wake_only(new_shared<const ReleaseTarget>(lease_));
-    };
-    if (!outbox.try_send_now(lease_.keys->lock, make)) outbox.send_later(make());
-  } catch (const std::exception&) {  // out of memory: the next probe wakes a waiter
+    });
   }
 
   ClientState& client_ = ClientState::of(server_);
@@ -144,8 +141,17 @@ inline std::optional<Event::Kind> release_over_client(SingleServer& server,
   if ((defers || mode == ReleaseMode::background) && !was_lost &&
       try_defer_release(server, lease, mode))
     return std::nullopt;
+  if (lease->is_loss_confirmed_by_server()) {
+    if (lease->wakes_waiter_if_gone && lease->recorded_loss_reason() == LossReason::gone &&
+        client.outbox().may_follow_restart(*lease)) {
+      client.outbox().send_wake_up(lease->keys->lock, [&] {
+        return PendingRelease::wake_after_loss(new_shared<const ReleaseTarget>(*lease));
+      });
+    }
+    return Event::Kind::lost;
+  }
   if (mode == ReleaseMode::background) {
-    if (!lease->is_loss_confirmed_by_server()) client.abandon(*lease);
+    client.abandon(*lease);
     return Event::Kind::lost;
   }
   return server.await_release(*lease, was_lost, [&](const OperationParameters& limits) {

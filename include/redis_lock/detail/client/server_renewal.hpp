@@ -78,8 +78,7 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
     for (const auto& lease : leases) {
       if (lease->latest_renewal.result) continue;
       if (lease->renewal_purpose == RenewalPurpose::check) {
-        // A renewal never shortens a lease, so a renewal to 0 ms only tests who holds the lock.
-        add_call(commands_, extend_call(*lease->keys, lease->id, "0", Extension::renewal));
+        add_call(commands_, holder_check_call(*lease->keys, lease->id));
         continue;
       }
       // After a failover, this restores a long extend() that the new master may have missed.

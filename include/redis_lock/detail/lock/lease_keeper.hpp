@@ -28,8 +28,7 @@ class LeaseKeeper {
   void track_lease(const std::shared_ptr<Lease>& lease) {
     std::invoke(&LeaseKeeper::do_track, this, lease);
   }
-  /// Stops renewing the lease and reporting its loss, without waiting. If a renewal is in flight,
-  /// the lease leaves the schedule when that renewal ends.
+  /// Stops renewing the lease and reporting its loss, without waiting for a renewal in flight.
   void untrack_without_waiting(Lease& lease) { std::invoke(&LeaseKeeper::do_untrack, this, lease); }
 
   /// Suspends the renewals of this lease until resume(). First waits until no renewal of the lease

@@ -23,6 +23,7 @@
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/lock_commands.hpp>
 #include <redis_lock/detail/protocol/pending_release.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
 
 namespace redis_lock::detail {
 
@@ -85,6 +86,7 @@ class ReleaseOutbox : Pinned {
     limits.reserves_connection = false;
     PendingRelease release{target, never};
     const auto run = [&](Connection& connection) {
+      allow_for_restart(release);
       return release.send_for_result(connection, commands);
     };
     const auto failovers = recent_releases_ ? recent_releases_->failover_count() : 0;
@@ -118,17 +120,30 @@ class ReleaseOutbox : Pinned {
     auto connection = pool.take(runner_.topology().slot_of(key), ConnectionPool::Choice::any);
     const bool may_send = connection && connection->may_defer_release();
     try {
-      if (may_send) connection->send_deferred_release(recorded_as_recent(make()));
+      if (may_send) connection->send_deferred_release(prepared(make()));
     } catch (const Failure&) {  // the pool closes the connection, and the release is queued
     }
     pool.give_back(std::move(connection));
     return may_send;
   }
 
+  /// Returns whether the server may have restarted since the lock of `target` was requested,
+  /// because a connection has broken.
+  [[nodiscard]] bool may_follow_restart(const ReleaseTarget& target) const noexcept {
+    return target.requested_at <= runner_.pool().last_break_at();
+  }
+
+  /// Sends the entry that `make()` returns, which only wakes a waiter for the lock `key`. Does not
+  /// wait for the reply.
+  template <class Make>
+  void send_wake_up(const std::string& key, const Make& make) noexcept try {
+    if (!try_send_now(key, make)) send_later(make());
+  } catch (const std::exception&) {  // out of memory: a probe or a timeout ends the wait
+  }
+
   /// Queues `releases` for the I/O loop. A failure to send one is reported only after `retry_for`.
   void send_later(ReleaseList releases) noexcept {
-    for (auto* each = releases.first(); each && recent_releases_; each = each->next.get())
-      record_as_recent(*each);
+    for (auto* each = releases.first(); each; each = each->next.get()) prepare(*each);
     queue_.add(std::move(releases),
                after(Time::clock::now(), runner_.topology().endpoint().retry_for));
   }
@@ -211,12 +226,21 @@ class ReleaseOutbox : Pinned {
   } catch (const Failure&) {                                 // the server has closed the connection
   }
 
-  void record_as_recent(const PendingRelease& release) noexcept {
+  /// Makes `release` allow for a restart, if one is possible. Waiters stop waiting for an erased
+  /// holder timing::long_block after their connections broke, so the signal need not last longer.
+  void allow_for_restart(PendingRelease& release) const noexcept {
+    if (may_follow_restart(release.release_target()))
+      release.allow_for_restart(after(runner_.pool().last_break_at(), timing::long_block));
+  }
+  /// Prepares a release whose reply no caller awaits, and records it for a failover.
+  void prepare(PendingRelease& release) noexcept {
+    allow_for_restart(release);
+    if (!recent_releases_) return;
     recent_releases_->add(release.release_target(), release.lease_expired_by(),
                           recent_releases_->failover_count());
   }
-  [[nodiscard]] ReleasePtr recorded_as_recent(ReleasePtr release) noexcept {
-    if (recent_releases_) record_as_recent(*release);
+  [[nodiscard]] ReleasePtr prepared(ReleasePtr release) noexcept {
+    prepare(*release);
     return release;
   }
 

@@ -10,7 +10,6 @@
 #include <utility>
 #include <vector>
 
-#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
@@ -95,9 +94,8 @@ enum class ScriptResult {
 /// writer that waits for the last reader. Scripts are sent as text, so that NOSCRIPT cannot put the
 /// release after the attempt. `signal_expire` is the lifetime in milliseconds of a signal that
 /// wakes a waiter.
-REDIS_LOCK_RARELY_CALLED inline void add_silent_release(Commands& commands, const Keys& keys,
-                                                        std::string_view id,
-                                                        std::string_view signal_expire) {
+inline void add_silent_release(Commands& commands, const Keys& keys, std::string_view id,
+                               std::string_view signal_expire) {
   if (keys.kind == Keys::Kind::permit) {
     commands.add({"ZREM", keys.lock, id});
   } else if (keys.kind == Keys::Kind::reading) {
@@ -122,6 +120,12 @@ enum class Extension : unsigned char {
   return {keys.uses_sorted_set() ? &set_extend_script : &extend_script,
           {keys.lock},
           {id, expire, kind == Extension::renewal ? "renew" : ""}};
+}
+
+/// Returns the script call that only tests whether `id` holds the lock. It is a renewal to 0 ms,
+/// because a renewal never shortens a lease.
+[[nodiscard]] inline ScriptCall holder_check_call(const Keys& keys, std::string_view id) {
+  return extend_call(keys, id, "0", Extension::renewal);
 }
 
 /// Returns whether `reply` proves that an extension of `keys` has not changed the lease. An unknown

@@ -34,6 +34,12 @@ struct ReleaseTarget {
   std::string signal_expire;
   /// The lock stays reserved until this time, for Options::min_hold. Time::min() means no reserve.
   Time min_hold_until = Time::min();
+  /// When the caller began to acquire the lock, or `never` for a QuorumLock.
+  Time requested_at = never;
+  /// True if a holder unlocks. If a restart has erased the key, the waiters wait for this release:
+  /// see RestartRule. So the release wakes one of them although it frees nothing. The release of an
+  /// abandoned attempt must not, because the holder may still be working.
+  bool wakes_waiter_if_gone = false;
 };
 
 /// A release that Redis has not confirmed yet: an entry in the Client's ReleaseOutbox.
@@ -41,8 +47,8 @@ struct ReleaseTarget {
 /// It knows its commands, and what each reply means. ReleaseOutbox decides when and where it is
 /// sent.
 ///
-/// An entry made by wake_only() releases nothing, and only wakes a waiter. No entry can free
-/// another holder's lock, because every release names its id.
+/// An entry made by wake_only() or wake_after_loss() releases nothing, and only wakes a waiter. No
+/// entry can free another holder's lock, because every release names its id.
 ///
 /// Threads. Not synchronised. A PendingRelease has one owner at a time.
 class PendingRelease : Pinned {
@@ -78,6 +84,23 @@ class PendingRelease : Pinned {
     return release;
   }
 
+  /// Returns the entry that replaces the release of a holder which knows that its key is gone: see
+  /// ReleaseTarget::wakes_waiter_if_gone.
+  [[nodiscard]] static std::unique_ptr<PendingRelease> wake_after_loss(
+      std::shared_ptr<const ReleaseTarget> target) {
+    auto release = wake_only(std::move(target));
+    release->command_form_ = CommandForm::wake_after_loss;
+    return release;
+  }
+
+  /// Records that the server may have restarted since the lock was requested. That enables
+  /// ReleaseTarget::wakes_waiter_if_gone. The signal then also lasts at least until `signal_until`:
+  /// a waiter that reconnects after the signal has expired would wait for a holder that has left.
+  void allow_for_restart(Time signal_until = Time::min()) noexcept {
+    may_follow_restart_ = true;
+    signal_until_ = signal_until;
+  }
+
   /// Returns another release of the same id, which reports its result to nobody. Returns null for
   /// an entry that only wakes a waiter, or if there is no memory.
   [[nodiscard]] std::unique_ptr<PendingRelease> copy() const noexcept try {
@@ -86,7 +109,9 @@ class PendingRelease : Pinned {
     return nullptr;
   }
 
-  [[nodiscard]] bool is_wake_only() const noexcept { return command_form_ == CommandForm::wake; }
+  [[nodiscard]] bool is_wake_only() const noexcept {
+    return command_form_ == CommandForm::wake || command_form_ == CommandForm::wake_after_loss;
+  }
 
   [[nodiscard]] const ReleaseTarget& release_target() const noexcept { return *target_; }
   /// Returns the lock's key, which selects the server in a cluster.
@@ -112,7 +137,7 @@ class PendingRelease : Pinned {
     }
     if (target_->signal_expire.empty())
       return {&release_quietly_script, {target_->keys->lock}, {target_->id, min_hold_left_}};
-    return release_call(*target_->keys, target_->id, target_->signal_expire, min_hold_left_);
+    return release_call(*target_->keys, target_->id, signal_lifetime(), min_hold_left_);
   }
 
   // During a slot migration, the lock's keys can be on two servers, and Redis refuses a script that
@@ -123,11 +148,15 @@ class PendingRelease : Pinned {
   /// migration has split the keys between two servers, the release and the wake-up are separate
   /// commands. `how` says whether each script is sent as a digest or as text.
   void add_to(Commands& commands, SendScript how = SendScript::by_digest) {
-    const auto& [keys, id, signal_expire, min_hold_until] = *target_;
+    const auto& keys = target_->keys;
+    const auto& id = target_->id;
     const auto add = [&](const ScriptCall& script) { add_call(commands, script, how); };
     if (command_form_ == CommandForm::atomic_script) return add(script_call());
+    const auto signal_expire = signal_lifetime();
     if (command_form_ == CommandForm::wake)
       return add(probe_call(*keys, ProbeMode::wake_first, signal_expire));
+    if (command_form_ == CommandForm::wake_after_loss)
+      return add(wake_one_call(*keys, signal_expire));
     const bool has_split_keys = command_form_ == CommandForm::split_keys;
     if (has_split_keys && !keys->uses_sorted_set()) {
       add({&release_quietly_script, {keys->lock}, {id, min_hold_left_}});
@@ -142,7 +171,7 @@ class PendingRelease : Pinned {
   }
   /// Returns the number of replies to the commands from add_to(). Only the first reply matters.
   [[nodiscard]] std::size_t reply_count() const noexcept {
-    if (command_form_ == CommandForm::atomic_script || command_form_ == CommandForm::wake) return 1;
+    if (command_form_ == CommandForm::atomic_script || is_wake_only()) return 1;
     return (command_form_ == CommandForm::split_keys ? 1U : 0U) +
            (replaces_old_signals() ? 3U : 2U);
   }
@@ -166,6 +195,9 @@ class PendingRelease : Pinned {
         if (!reply.is_error()) break;
         command_form_ = CommandForm::signal;  // needs no script, and one key only
         return false;
+      case CommandForm::wake_after_loss:
+        if (reply.is_error()) return true;  // a plain signal could wake a waiter beside a holder
+        break;
       case CommandForm::signal: break;
     }
     reply = {Reply::Kind::integer};
@@ -194,6 +226,7 @@ class PendingRelease : Pinned {
     const bool in_doubt = std::exchange(has_send_without_reply_, true);
     try {
       const auto result = script_result_of(send(link, commands), "the release script");
+      if (begin_wake_up_after(result)) send_ignoring_failure(link, commands);
       return in_doubt ? ScriptResult::ok : result;
     } catch (const Failure& failure) {
       if (failure.code() == errc::server_error)
@@ -223,6 +256,7 @@ class PendingRelease : Pinned {
       const bool is_doubtful = is_repeated && result != ScriptResult::ok;
       if (is_doubtful && !std::exchange(resend_found_id_absent_, true)) return Outcome::again;
       on_release_confirmed(is_repeated ? ScriptResult::ok : result);
+      if (begin_wake_up_after(result)) return Outcome::again;
     } catch (const Failure& failure) {
       on_failure(failure);
       if (failure.may_succeed_later()) return Outcome::refused;
@@ -258,8 +292,40 @@ class PendingRelease : Pinned {
   /// * as one script that releases and signals;
   /// * as a release of the lock's key followed by a signal, during a slot migration;
   /// * as a probe that wakes the first waiter if the lock is free;
-  /// * as a plain signal, if that probe was refused.
-  enum class CommandForm : unsigned char { atomic_script, split_keys, wake, signal };
+  /// * as a plain signal, if that probe was refused;
+  /// * as a probe that wakes one waiter if the lock is free, after a possible restart.
+  enum class CommandForm : unsigned char {
+    atomic_script,
+    split_keys,
+    wake,
+    signal,
+    wake_after_loss
+  };
+
+  /// Returns the lifetime of the signal in milliseconds, which is valid until the next call.
+  [[nodiscard]] std::string_view signal_lifetime() {
+    const auto& usual = target_->signal_expire;
+    if (signal_until_ == Time::min() || usual.empty()) return usual;
+    const long long needed = time_until(signal_until_, Time::clock::now()).count();
+    return prolonged_signal_expire_ = std::to_string(std::max(std::stoll(usual), needed));
+  }
+
+  /// Turns this entry into the wake-up that must follow a release with this `result`, and returns
+  /// true. Returns false if no wake-up must follow.
+  [[nodiscard]] bool begin_wake_up_after(ScriptResult result) noexcept {
+    if (!may_follow_restart_ || !target_->wakes_waiter_if_gone || is_wake_only()) return false;
+    // A reader's release sends no signal if the writer gate has expired during the outage.
+    if (result != ScriptResult::gone && target_->keys->kind != Keys::Kind::reading) return false;
+    command_form_ = CommandForm::wake_after_loss;
+    return true;
+  }
+  /// Sends the wake-up that follows a release. Its failure must not replace the release's result.
+  template <class Link>
+  void send_ignoring_failure(Link& link, Commands& commands) try {
+    (void)send(link, commands);
+  } catch (const Failure&) {  // the waiters stop waiting after one lease
+  }
+
   /// Returns false if the lock to be released is a permit of a Semaphore, and true otherwise. The
   /// signal list of a Semaphore keeps one signal for each released permit. The signal list of any
   /// other lock keeps at most one signal. Does no I/O.
@@ -281,6 +347,10 @@ class PendingRelease : Pinned {
   /// The remaining min_hold in milliseconds, as of the latest script_call(). Empty if there is
   /// none.
   std::string min_hold_left_;
+  /// What allow_for_restart() has recorded, and the storage for signal_lifetime().
+  bool may_follow_restart_ = false;
+  Time signal_until_ = Time::min();
+  std::string prolonged_signal_expire_;
   /// True once a call of send_for_result() has ended without a reply.
   bool has_send_without_reply_ = false;
   /// True once a resent release has found that the id holds nothing.
