@@ -1,11 +1,13 @@
 // A server that evicts keys can delete a held lock, so acquisitions refuse it.
 
+#include <deque>
 #include <future>
 #include <mutex>
 #include <optional>
 #include <string>
 
 #include <redis_lock/async.hpp>
+#include <redis_lock/detail/protocol/eviction.hpp>
 
 #include "role_fault.hpp"
 
@@ -78,6 +80,28 @@ TEST_P(RoleEviction, DoesNotDisturbAHolder) {
   EXPECT_FALSE(holder.release());
 }
 
+TEST_P(RoleEviction, IsNoticedOnAnOpenConnection) {
+  LockActor user{role, servers.clients(), name, leased_for(1h)};
+  const auto is_refused = [&] {
+    try {
+      user.acquire();
+    } catch (const Error& error) {
+      return ::testing::Matches(refuses_eviction())(std::string{error.what()});
+    }
+    (void)user.release();
+    return false;
+  };
+  EXPECT_FALSE(is_refused());
+  start_evicting_everywhere();
+  EXPECT_TRUE(eventually(is_refused));
+}
+
+TEST_P(RoleEviction, NamesTheServer) {
+  start_evicting_everywhere();
+  LockActor user{role, servers.clients(), name, {}};
+  EXPECT_THAT(message_of([&] { user.acquire(); }), HasSubstr(servers.server().address()));
+}
+
 class Eviction : public OnOwnServer {};
 
 TEST_F(Eviction, IsAFinalError) {
@@ -110,7 +134,8 @@ TEST_F(Eviction, IsRefusedOnABorrowedConnection) {
   start_evicting(redis);
   const auto context = connect_hiredis(server.endpoint());
   Lock lock{context.get(), name, leased_for(1h)};
-  EXPECT_THAT(message_of([&] { lock.lock(); }), refuses_eviction());
+  EXPECT_THAT(message_of([&] { lock.lock(); }),
+              AllOf(refuses_eviction(), HasSubstr(server.address())));
   EXPECT_FALSE(redis.exists(key));
 #ifdef REDIS_REPLY_VERB  // in RESP3, the reply to INFO has a type of its own
   freeReplyObject(redisCommand(context.get(), "HELLO 3"));
@@ -156,7 +181,9 @@ TEST_F(Eviction, IsCheckedOnceForManyLockObjects) {
       EXPECT_TRUE((Lock{context.get(), name, leased_for(1h)}.try_lock()));
     }
   };
-  EXPECT_EQ(count_info_calls(redis, lock_often), 2);
+  const auto began = steady_clock::now();
+  const auto calls = count_info_calls(redis, lock_often);
+  EXPECT_THAT(calls, AllOf(Gt(1), Le(2 * (1 + (steady_clock::now() - began) / 3s))));
 }
 
 TEST_F(Eviction, IsCheckedAgainOnANewConnection) {
@@ -174,7 +201,22 @@ TEST_F(Eviction, IsNotAssumedIfTheServerRefusesInfo) {
   auto endpoint = server.endpoint();
   endpoint.username = "limited";
   endpoint.password = "secret";
-  EXPECT_TRUE((Lock{endpoint, name}.try_lock()));
+  const Client client{endpoint};
+  EXPECT_TRUE((Lock{client, name}.try_lock()));
+  redis.say("ACL LOG RESET");
+  std::this_thread::sleep_for(redis_lock::detail::timing::eviction_check_interval);
+  EXPECT_TRUE((Lock{client, name}.try_lock()));
+  EXPECT_THAT(redis.command("ACL", "LOG").elements, IsEmpty()) << "INFO was repeated";
+}
+
+TEST(EvictionCheck, RefusesAPolicyWithoutALimit) {
+  const auto is_refused = [](const std::string& fields) {
+    const redis_lock::Reply info{redis_lock::Reply::Kind::string, 0, "# Memory\r\n" + fields};
+    return redis_lock::detail::eviction_refusal_of(info).has_value();
+  };
+  EXPECT_TRUE(is_refused("maxmemory_policy:volatile-lru\r\n"));
+  EXPECT_FALSE(is_refused("maxmemory_policy:noeviction\r\n"));
+  EXPECT_FALSE(is_refused("used_memory:1\r\n"));
 }
 
 TEST(EvictionCheck, NamesTheRemedyIfAProxyHangsUpOnInfo) {
@@ -196,6 +238,60 @@ TEST(QuorumEviction, NodeThatEvictsCountsAsRefusing) {
 
   nodes.redis(1).say("SET lock:name another");
   EXPECT_FALSE(lock.try_lock()) << "the grant of the evicting node has completed a majority";
+}
+
+TEST(QuorumEviction, IsReportedOnceForManyLockObjects) {
+  QuorumServers nodes{3};
+  start_evicting(nodes.redis(2));
+  const auto clients = nodes.clients();
+  RecordedErrors errors;
+  std::atomic<int> open_acquisitions{0};
+  auto options = with(&Options::on_error, errors.on_error());
+  options.on_event = [&](const Event& event) {
+    open_acquisitions += event.kind == Event::Kind::acquired ? 1 : -1;
+  };
+  const auto lock_once = [&] {
+    QuorumLock{clients, "name", options}.lock();
+    return errors.count() > 0;
+  };
+  EXPECT_TRUE(eventually(lock_once));
+  for (int i = 0; i < 5; ++i) lock_once();
+  EXPECT_EQ(errors.count(), 1U);
+  EXPECT_THAT(errors.text(), AllOf(refuses_eviction(), HasSubstr(nodes.server(2).address())));
+  EXPECT_EQ(open_acquisitions, 0) << "the report is not an event";
+}
+
+TEST(QuorumEviction, IsReportedByAHolderWhoseNodeComesLate) {
+  QuorumServers nodes{3};
+  start_evicting(nodes.redis(2));
+  nodes.server(2).pause();
+  RecordedErrors errors;
+  QuorumLock lock{nodes.clients(), "name", with(&Options::on_error, errors.on_error())};
+  lock.lock();
+  nodes.server(2).resume();
+  EXPECT_TRUE(eventually([&] { return errors.count() == 1; }));
+}
+
+TEST(QuorumEviction, HoldersRarelyAskTheNodeAndJoinItAfterTheRemedy) {
+  QuorumServers nodes{3};
+  auto& evicting = nodes.redis(2);
+  start_evicting(evicting);
+  const auto clients = nodes.clients();
+  RecordedErrors errors;
+  std::deque<QuorumLock> locks;
+  for (int i = 0; i < 100; ++i) {
+    locks
+        .emplace_back(clients, std::to_string(i),
+                      with(&Options::on_error, errors.on_error(), renewed_for(6s)))
+        .lock();
+  }
+  ASSERT_TRUE(eventually([&] { return errors.count() == 1; }));
+  evicting.reset_stats();
+  std::this_thread::sleep_for(2500ms);
+  EXPECT_LT(evicting.calls_of("info") + evicting.calls_of("set"), 500);
+
+  evicting.say("CONFIG SET maxmemory-policy noeviction");
+  EXPECT_TRUE(eventually([&] { return evicting.integer("DBSIZE") == 100; }));
 }
 
 }  // namespace

@@ -46,6 +46,7 @@ struct Notification {
   std::shared_ptr<const LossReport> lease{};
   std::string id{}, message{};   // storage for the string views in `event`
   std::optional<Error> error{};  // passed to on_error after the event, if set
+  bool has_event = true;         // false if only `error` is delivered
 };
 
 /// Invokes the callbacks of one lock object, and decides whether they may still be invoked.
@@ -157,6 +158,10 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
       if (const auto function = copy_under_mutex(on_error_)) invoke_callback(*function, error);
     };
     call_directly(FunctionRef<void()>{call});
+  }
+  /// Queues `error` for on_error, which a callback thread calls. Call it with no mutex held.
+  void notify_error_async(Error error) noexcept {
+    notify_async({{}, nullptr, {}, {}, std::move(error), /*has_event=*/false});
   }
   /// Calls on_wait_ended on this thread, unless the dispatcher is closed.
   void notify_ended_wait(const EndedWait& wait) noexcept {
@@ -334,8 +339,9 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
   [[nodiscard]] Notifications::iterator next_deliverable() noexcept {
     if (!has_on_event) return queue_.begin();  // no order: only losses and errors are queued
     const auto found =
-        std::find_if(queue_.begin(), queue_.end(),
-                     [this](const Notification& report) { return is_next_in_order(report.event); });
+        std::find_if(queue_.begin(), queue_.end(), [this](const Notification& report) {
+          return !report.has_event || is_next_in_order(report.event);
+        });
     // A missing end event must not block the queue forever.
     const bool is_queue_full = found == queue_.end() && queue_.size() >= backpressure_queue_size;
     return is_queue_full ? queue_.begin() : found;
@@ -370,14 +376,14 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     event.duration = std::max(event.duration, event.duration.zero());  // a coarse clock may lag
     // Record an end before its callback runs. If the callback destroys the lock object, close()
     // would otherwise report the end of the same acquisition again.
-    if (!is_about_renewal(event))
+    if (report.has_event && !is_about_renewal(event))
       open_acquisition_hash_ = event.kind == Event::Kind::acquired ? acquisition_hash(event) : 0;
     event.id = display_id(event.id);
     delivering_thread_ = this_thread_.number();
     guard.unlock();
     // Callbacks must find the token stopped, even if the thread of request_stop_async() is slower.
     if (event.kind == Event::Kind::lost && report.lease) report.lease->request_stop();
-    if (const auto functions = copy_under_mutex(user_callbacks_))
+    if (const auto functions = copy_under_mutex(user_callbacks_); functions && report.has_event)
       invoke_callback(functions->on_event, event);
     if (event.kind == Event::Kind::lost) {
       // Read the callbacks again: on_event may have destroyed the lock object.

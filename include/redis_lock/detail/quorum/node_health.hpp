@@ -10,6 +10,7 @@
 #include <mutex>
 #include <optional>
 #include <string>
+#include <utility>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
@@ -17,6 +18,7 @@
 #include <redis_lock/detail/net/round_trips.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/eviction.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/reply.hpp>
 
@@ -106,6 +108,32 @@ class NodeHealth final : public ReplyObserver {
     return {errc::connection_failed, "no connection within the timeout", Failure::Kind::transient};
   }
 
+  /// Returns whether the check of eviction.hpp must be repeated at `now`. The node keeps that time
+  /// for all its connections, because callers with a majority leave a distant node's replies
+  /// unread.
+  [[nodiscard]] bool is_eviction_check_due(Time now) const noexcept {
+    return now >= repeat_eviction_check_at_.load(std::memory_order_relaxed);
+  }
+  /// Returns whether a held lock may try to set its missing key on the node `now`. While the node
+  /// evicts keys, only one such request is allowed in each timing::eviction_check_interval, because
+  /// the process may hold thousands of locks.
+  [[nodiscard]] bool admits_holder(Time now) {
+    if (!is_evicting_) return true;
+    const std::lock_guard guard{mutex_};
+    if (now < admits_holder_at_) return false;
+    admits_holder_at_ = now + timing::eviction_check_interval;
+    return true;
+  }
+  /// Returns the refusal of a node that evicts keys, but only to the first caller. Returns it once
+  /// more if the node has passed a check in between.
+  [[nodiscard]] std::optional<Failure> take_unreported_eviction() {
+    if (!has_unreported_eviction_ || !has_unreported_eviction_.exchange(false)) return std::nullopt;
+    const std::lock_guard guard{mutex_};
+    const auto& record = failures_[index_of(RequestKind::info)];
+    if (!record) return std::nullopt;
+    return Failure{record->code, record->text};
+  }
+
   /// Records that the node is reachable, which any reply shows. A release, or a request whose label
   /// is a RequestKind, also counts as failed if any of its replies is a refusal, and as working if
   /// none is. INFO fails only if it shows that the node evicts keys.
@@ -115,8 +143,7 @@ class NodeHealth final : public ReplyObserver {
     const auto kind =
         request.label ? static_cast<RequestKind>(*request.label) : RequestKind::release;
     if (kind == RequestKind::info) {
-      const auto refusal = eviction_refusal_of(reply);
-      refusal ? record_failure(kind, *refusal) : record_success(kind);
+      on_eviction_check(reply);
     } else if (is_refusal(reply)) {
       request.was_refused = true;
       record_failure(kind, failure_of(reply));
@@ -138,8 +165,26 @@ class NodeHealth final : public ReplyObserver {
     return static_cast<std::size_t>(request);
   }
 
-  mutable std::mutex mutex_;  // guards `failures_`
+  /// Records the reply `info` to a check of eviction.hpp. A transient error decides nothing.
+  void on_eviction_check(const Reply& info) {
+    if (is_transient_error(info)) return;
+    const auto refusal = eviction_refusal_of(info);
+    repeat_eviction_check_at_ =
+        refusal ? Time::min() : next_eviction_check_after(info, Time::clock::now());
+    refusal ? record_failure(RequestKind::info, *refusal) : record_success(RequestKind::info);
+    if (!is_evicting_.exchange(refusal.has_value()) && refusal) has_unreported_eviction_ = true;
+  }
+
+  /// When the check of eviction.hpp must be repeated, or `never` if it must not.
+  std::atomic<Time> repeat_eviction_check_at_{Time::min()};
+  /// True if the latest check has shown that the node evicts keys.
+  std::atomic<bool> is_evicting_{false};
+  /// True from a change of is_evicting_ to true until take_unreported_eviction().
+  std::atomic<bool> has_unreported_eviction_{false};
+  mutable std::mutex mutex_;  // guards the next two members
   std::array<std::optional<Record>, request_kind_count> failures_;
+  /// When a held lock may next try a node that evicts keys.
+  Time admits_holder_at_ = Time::min();
   /// True if failures_ holds a record. Written with mutex_ held, and read without it, so that a
   /// healthy node's replies take no mutex.
   std::atomic<bool> has_failures_{false};
