@@ -147,6 +147,16 @@ TEST_F(OnCluster, KeysThatBelongTogetherAreOnOneMaster) {
     };
     EXPECT_EQ(cache.get_or_create(one, 60s, create), "old");
     EXPECT_EQ(value_of("cache:" + one), "newer");
+    cache.invalidate(one);
+    EXPECT_EQ(cache.get(one), std::nullopt);
+  }
+  for (const auto& one : names) {
+    const auto create = [&] {
+      cache.set(one, std::string(100'000, 'p'), 60s);  // large enough to be compared by its digest
+      return "final";
+    };
+    EXPECT_EQ(cache.get_or_create(one, 60s, create), "final");
+    EXPECT_TRUE(value_of("cache:" + one) == "final");
   }
 }
 

@@ -2,6 +2,8 @@
 
 #include <stdexcept>
 #include <string>
+#include <system_error>
+#include <vector>
 
 #include "support/integration.hpp"
 
@@ -67,6 +69,34 @@ TEST_F(CacheOwnWrite, AfterALossIsRemoved) {
   };
   EXPECT_EQ(cache.get_or_create(name, 1h, create, options), "final");
   EXPECT_EQ(cache.get(name), std::nullopt);
+}
+
+TEST_F(CacheOwnWrite, AfterAnUnnoticedLossIsRemoved) {
+  for (const bool throws : {false, true}) {
+    std::vector<std::error_code> reported;
+    auto options = leased_for(60s);
+    options.on_error = [&](const Error& error) { reported.push_back(error.code()); };
+    const auto create = [&](Lock& lock) {
+      cache.set(lock, "provisional", 1h);
+      redis.command("DEL", "lock:cache:" + name);
+      if (throws) throw std::out_of_range{"no such row"};
+      return std::string{"final"};
+    };
+    const auto get = [&] { return cache.get_or_create(name, 1h, create, options); };
+    EXPECT_EQ(message_of<std::out_of_range>(get), throws ? "no such row" : "");
+    EXPECT_EQ(cache.get(name), std::nullopt) << "throws: " << throws;
+    EXPECT_EQ(reported, std::vector<std::error_code>{errc::lease_lost});
+  }
+}
+
+TEST_F(CacheOwnWrite, ByInvalidateIsRefusedAndRemovesNothing) {
+  const auto create = [&]() -> std::string {
+    cache.set(name, "provisional", 1h);
+    cache.invalidate(name);
+    return "final";
+  };
+  EXPECT_THROW((void)cache.get_or_create(name, 1h, create), std::system_error);
+  EXPECT_EQ(cache.get(name), "provisional");
 }
 
 TEST_F(CacheOwnWrite, OfTheHolderStaysAfterAnException) {

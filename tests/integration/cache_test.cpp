@@ -85,13 +85,20 @@ TEST_F(CacheCreation, DoesNotOverwriteAfterATakeover) {
   const auto create = [&] {
     other.reset();  // the holder does not know of it before its next renewal
     other.lock();
-    cache.set(name, "newer", 60s);
+    in_background([&] { cache.set(name, "newer", 60s); }).get();
     return std::string("late");
   };
   EXPECT_EQ(cache.get_or_create(name, 60s, create, options), "late");
   EXPECT_EQ(cache.get(name), "newer");
   EXPECT_TRUE(other.owns_lock());
   EXPECT_EQ(reported, std::vector<std::error_code>{errc::lease_lost}) << "told once, by unlock()";
+}
+
+TEST_F(CacheCreation, StoresNothingAfterAnUnnoticedLoss) {
+  const auto create = [&] { return cache.lock(name).reset(), "late"; };
+  const auto options = with(&Options::on_error, [](const Error&) {});
+  EXPECT_EQ(cache.get_or_create(name, 60s, create, options), "late");
+  EXPECT_EQ(cache.get(name), std::nullopt);
 }
 
 TEST_F(CacheCreation, KeepsAValueThatAnotherCallerHasSet) {
@@ -320,11 +327,16 @@ TEST_F(CacheRefresh, ThatThrowsAnythingElseKeepsTheOldValue) {
 TEST_F(CacheRefresh, DoesNotOverwriteAfterATakeover) {
   const auto create = [&] {
     cache.lock(name).reset();
-    cache.set(name, "newer", 60s);
+    in_background([&] { cache.set(name, "newer", 60s); }).get();
     return "late";
   };
   EXPECT_EQ(get_or_create(create), "late");
   EXPECT_EQ(cache.get(name), "newer");
+}
+
+TEST_F(CacheRefresh, StoresNothingAfterAnUnnoticedLoss) {
+  EXPECT_EQ(get_or_create([&] { return cache.lock(name).reset(), "late"; }), "late");
+  EXPECT_EQ(cache.get(name), "old");
 }
 
 TEST_F(CacheRefresh, KeepsAValueThatAnotherCallerHasSet) {

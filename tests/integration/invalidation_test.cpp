@@ -48,6 +48,67 @@ TEST_F(CacheInvalidation, WithoutAChangeRemovesTheResultOfARunningCreation) {
   EXPECT_FALSE(cache.lock(name, options).locked());
 }
 
+TEST_F(CacheInvalidation, WithoutAChangeRemovesTheValueBeforeItWaits) {
+  cache.set(name, "old", 60s);
+  Lock refreshing = cache.lock(name);
+  refreshing.lock();
+  auto invalidation = in_background([&] { cache.invalidate(name); });
+  EXPECT_TRUE(are_waiting(1));
+  EXPECT_EQ(cache.get(name), std::nullopt);
+  refreshing.unlock();
+  invalidation.get();
+}
+
+TEST_F(CacheInvalidation, WithoutAChangeRemovesTheValueFromAFullServer) {
+  const RedisServer server;
+  redis_lock::Cache full{Client{server.uri("retry_for=100")}};
+  full.set(name, "old", 60s);
+  Redis{server.endpoint()}.command("CONFIG", "SET", "maxmemory", "1");
+  EXPECT_THAT(message_of<Error>([&] { full.invalidate(name); }), HasSubstr("OOM"));
+  EXPECT_EQ(full.get(name), std::nullopt);
+}
+
+TEST_F(CacheInvalidation, WithoutAChangeRemovesAFreeValueOnceAndUnderItsLock) {
+  const RedisServer server;
+  Proxy proxy{server.endpoint()};
+  redis_lock::Cache watched{Client{proxy.uri("command_timeout=1m")}};
+  watched.invalidate(name);
+  std::vector<std::string> writes;
+  for (const auto& command : proxy.commands()) {
+    if (command.front() == "SET" || command.front() == "DEL") writes.push_back(command.front());
+  }
+  EXPECT_THAT(writes, ElementsAre("SET", "DEL"));
+}
+
+TEST_F(CacheInvalidation, RemovesTheValueBeforeItWaitsAgainAfterALoss) {
+  Lock refreshing = cache.lock(name);
+  const auto take_over = [&] {
+    refreshing.reset();
+    refreshing.lock();
+    cache.set(refreshing, "old", 60s);
+  };
+  auto invalidation = in_background([&] { cache.invalidate(name, take_over); });
+  EXPECT_TRUE(are_waiting(1));
+  EXPECT_EQ(cache.get(name), std::nullopt);
+  refreshing.unlock();
+  invalidation.get();
+}
+
+TEST_F(CacheInvalidation, IsReplacedBySetUnderALockThatTheCreationNeeds) {
+  Lock row{client, name};
+  row.lock();
+  const auto create = [&] {
+    const std::lock_guard guard{row};
+    return "old";
+  };
+  auto reader = in_background([&] { return cache.get_or_create(name, 60s, create); });
+  EXPECT_TRUE(eventually([&] { return cache.lock(name).locked(); }));
+  cache.set(name, "new", 60s);
+  row.unlock();
+  reader.get();
+  EXPECT_EQ(cache.get(name), "new");
+}
+
 TEST_F(CacheInvalidation, OfAMarkerLetsTheJobRunAgain) {
   const auto job = [] {};
   EXPECT_TRUE(redis_lock::call_once(client, name, 60s, job));

@@ -49,7 +49,7 @@ constexpr std::string_view frozen_clock{R"(local function frozen(call)
     return command == 'PTTL' and reply >= 0 and math.floor(reply / 1e6) or reply
   end
 end
-local redis = {call = frozen(redis.call), pcall = frozen(redis.pcall)}
+local redis = {call = frozen(redis.call), pcall = frozen(redis.pcall), sha1hex = redis.sha1hex}
 )"};
 
 std::vector<std::string> split(std::string_view text, char separator = ' ') {
@@ -347,8 +347,20 @@ TEST_F(ScriptEffects, OfStoringAValue) {
   }
   expect("value=old@31", "new - 77 30 old", "nil", "value=old@31 signal=[64]@77");
   expect("value=old", "new - 77 30 old", "nil", "value=old signal=[64]@77");
+  const std::string digest_of_old = "c00dbbc9dadfbe1e232e93a729dd4752fade0abf";
+  const auto by_digest = "new - 77 30 " + digest_of_old + " sha1";
+  expect("value=old@30", by_digest, "nil", "value=new signal=[64]@77");
+  expect("", by_digest, "nil", "value=new signal=[64]@77");
+  expect("value=set@30", by_digest, "nil", "value=set@30 signal=[64]@77");
+  expect("value=old@31", by_digest, "nil", "value=old@31 signal=[64]@77");
   use(detail::store_value_script, "value");
   expect("", "new 5000 - -", "nil", "value=new@5000");
+  use(detail::erase_equal_value_script, "value");
+  for (const auto& arguments : {std::string{"old"}, digest_of_old + " sha1"}) {
+    expect("value=old", arguments, "nil", "");
+    expect("value=set", arguments, "nil", "value=set");
+    expect("", arguments, "nil", "");
+  }
   use(detail::erase_value_script, "value");
   expect("value=old", "", "1", "");
   use(detail::set_value_script, "value");

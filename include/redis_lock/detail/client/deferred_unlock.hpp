@@ -58,7 +58,10 @@ class DeferredUnlockReport : Pinned {
     lease_->record_loss(reason);
     try {
       const auto loss = lease_->make_loss_failure();
-      notify(Event::Kind::lost, lease_->is_loss_an_error_of_unlock() ? &loss : nullptr);
+      // If the event still reaches a callback, the dispatcher decides again.
+      const bool is_error =
+          lease_->dispatcher->is_loss_an_error(lease_->is_loss_shown(), /*gets_event=*/false);
+      notify(Event::Kind::lost, is_error ? &loss : nullptr);
     } catch (const std::exception&) {  // out of memory: report it without the error
       notify(Event::Kind::lost);
     }

@@ -112,11 +112,11 @@ REDIS_LOCK_DEFINITION bool MultiLock::acquire_unless_stopped(const char* operati
 REDIS_LOCK_DEFINITION void MultiLock::share_shown_loss() noexcept {
   const auto is_loss_shown = [](const Lock& each) {
     const auto lease = each.state().held_lease();
-    return lease && lease->is_loss_shown;
+    return lease && lease->is_loss_shown();
   };
   if (std::none_of(begin(), end(), is_loss_shown)) return;
   for (const auto& each : *this) {
-    if (const auto lease = each.state().held_lease()) lease->is_loss_shown = true;
+    if (const auto lease = each.state().held_lease()) lease->record_loss_shown();
   }
 }
 

@@ -88,19 +88,26 @@ class ValueLock : public Lock {
   /// meanwhile. If the value is in another slot than the lock, does not check the lock, and wakes
   /// no waiter.
   void store_unless_newer(std::string_view value, std::chrono::milliseconds ttl);
+  /// Returns whether the function of compute() has set the value itself.
+  [[nodiscard]] bool has_provisional_value() const noexcept { return own_value_.has_value(); }
   /// Removes a value that compute() has set itself, unless it equals `result`. After an exception,
   /// `result` is empty. Call this if the lock is not held: the value would keep the holder from
   /// storing its result, and would stay. `result` may be outdated, so it must not be stored.
   void erase_provisional_value(std::optional<std::string_view> result);
+  /// Asks Redis once whether the lock is still held, and records a loss. Ignores a failure.
+  void check_lease();
   /// Returns what owns_lock() would, but does not count a loss as shown to the application.
   [[nodiscard]] bool is_held() const noexcept;
-  /// Returns whether one of the application's callbacks will receive a loss of this lock.
-  [[nodiscard]] bool has_callback_for_loss() const;
+  /// Returns whether a loss of this lock would be printed: see EventDispatcher::is_loss_an_error().
+  [[nodiscard]] bool must_print_loss() const noexcept;
   /// Prints the loss that has kept a value from being stored, unless the application learns of it
   /// otherwise. The destructor would take an expired fixed lease for an intended one.
   void print_unseen_loss() noexcept;
   /// Blocks until the lock is acquired, and then removes the value. Throws like acquire().
   void lock_and_erase();
+  /// Acts like lock_and_erase(), for a value whose source has already changed. If the lock is busy
+  /// or is refused, also removes the value before it waits or throws.
+  void erase_outdated_value();
   /// Makes the coming unlock() leave the lock held in Redis until `time`, as Options::min_hold
   /// does.
   void keep_reserved_until(Time time);

@@ -18,7 +18,6 @@
 #include <system_error>
 #include <utility>
 
-#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/counters.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/exit_state.hpp>
@@ -89,9 +88,12 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
 
   const bool has_on_event, has_on_lost, has_on_wait_ended, has_on_error;  // whether each is set
 
-  /// Returns whether a callback reports each loss, so that a loss is not printed as an error too.
-  [[nodiscard]] bool reports_loss_only_as_event() const noexcept {
-    return !has_on_error && (has_on_lost || has_on_event);
+  /// Returns whether a loss must be reported as an error. on_error receives each loss. Without
+  /// on_error, the error is printed, but only if the application learns of the loss in no other
+  /// way. `is_shown` is Lease::is_loss_shown(). `gets_event` is false if the lock object may be
+  /// destroyed before on_lost and on_event receive the loss.
+  [[nodiscard]] bool is_loss_an_error(bool is_shown, bool gets_event = true) const noexcept {
+    return has_on_error || !(is_shown || (gets_event && (has_on_lost || has_on_event)));
   }
 
   /// Returns the counters for the statistics of the lock's Client, which all its locks share.
@@ -359,8 +361,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     return delivering_thread_ == 0 && phase_ == Phase::open && next_deliverable() != queue_.end();
   }
   /// Removes a notification from the queue, and delivers it. Unlocks the mutex meanwhile.
-  REDIS_LOCK_RARELY_CALLED void deliver(std::unique_lock<std::mutex>& guard,
-                                        Notifications::iterator position) noexcept {
+  void deliver(std::unique_lock<std::mutex>& guard, Notifications::iterator position) noexcept {
     Notifications one;
     one.splice(one.end(), queue_, position);
     deliver(guard, one.front());
@@ -369,8 +370,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
     guard.lock();
   }
   /// Invokes the callbacks for one notification on this thread. Unlocks the mutex meanwhile.
-  REDIS_LOCK_RARELY_CALLED void deliver(std::unique_lock<std::mutex>& guard,
-                                        const Notification& report) noexcept {
+  void deliver(std::unique_lock<std::mutex>& guard, const Notification& report) noexcept {
     auto event = report.event;
     event.name = name_;
     event.duration = std::max(event.duration, event.duration.zero());  // a coarse clock may lag
@@ -390,7 +390,7 @@ class EventDispatcher : public std::enable_shared_from_this<EventDispatcher>, pr
       if (const auto functions = copy_under_mutex(user_callbacks_))
         invoke_callback(functions->on_lost, make_error_code(errc::lease_lost));
     }
-    if (report.error && !(event.kind == Event::Kind::lost && reports_loss_only_as_event()))
+    if (report.error && (event.kind != Event::Kind::lost || is_loss_an_error(/*is_shown=*/false)))
       notify_error(*report.error);
     guard.lock();
     delivering_thread_ = 0;
