@@ -184,6 +184,7 @@ class CommandTest : public ::testing::Test {
   int become(const Words& words, const std::string& url) const {
     std::filesystem::current_path(folder);
     ::setenv("REDIS_URL", url.c_str(), 1);
+    ::setenv("TZ", time_zone.c_str(), 1);
     Words all{program};
     all.insert(all.end(), words.begin(), words.end());
     return execute(all);
@@ -193,6 +194,7 @@ class CommandTest : public ::testing::Test {
   const std::string folder = own_folder.path();
   std::string program = REDIS_LOCK_COMMAND;
   std::string input = "/dev/null";
+  std::string time_zone = "UTC";  // the start of summer time shortens the period of `once`
   const RedisServer server;
   Redis redis{server.uri()};
   const std::string name = "the-lock";

@@ -10,8 +10,9 @@ source "$(dirname "$0")/expect.sh"
 source "$(dirname "$0")/recipe_files.sh"
 
 # Like the PATH of cron, a host's PATH lacks the folder of redis-lock. A container's PATH has it.
-on_host=("$own_uri" "PATH=$folder/own:/usr/bin:/bin")
-in_container=("$own_uri" "PATH=$folder/own:$folder:/usr/bin:/bin")
+# The start of summer time would shorten the period of once.
+on_host=(TZ=UTC "$own_uri" "PATH=$folder/own:/usr/bin:/bin")
+in_container=(TZ=UTC "$own_uri" "PATH=$folder/own:$folder:/usr/bin:/bin")
 
 for name in report import.sh worker deploy-steps; do
   block command.md sh ./upload | program $name

@@ -1,5 +1,10 @@
 // After a command has failed, the lock stays held for the processes that it has left running.
 
+#include <sys/prctl.h>
+#include <sys/stat.h>
+
+#include <algorithm>
+#include <array>
 #include <utility>
 
 #include "signalled_run.hpp"
@@ -109,6 +114,51 @@ TEST_F(FailedJob, OnceNamesAndTerminatesAStepThatOutlastsTheGrace) {
   EXPECT_EQ(redis.integer("EXISTS", once_key, "once:" + name), 0);
 }
 
+TEST_F(FailedJob, NamesAtMostTenProcesses) {
+  for (const auto& [count, end_of_line] : {std::pair{10, ")\n"}, {13, ") and 3 more\n"}}) {
+    const auto steps = "for i in $(seq " + std::to_string(count) + "); do sleep 60 & done; exit 3";
+    EXPECT_EQ(status_of({"once", "--grace", "200ms", name, "--", "/bin/sh", "-c", steps}), 3);
+    const auto message = err();
+    EXPECT_EQ(std::ranges::count(message, '('), 10) << message;
+    EXPECT_THAT(message, ::testing::EndsWith(end_of_line));
+  }
+}
+
+/// The standard error is a pipe or a terminal that redis-lock may not reopen, as after su.
+class ForeignStandardError : public CommandTest {
+ protected:
+  /// Makes redis-lock write a line to `writer` that no pipe or terminal has room for. Nothing reads
+  /// from `reader` until redis-lock has ended. Closes both descriptors.
+  void expect_start_of_long_line(int reader, int writer) {
+    ASSERT_EQ(::fchmod(writer, 0), 0);
+    auto child = in_background([&] {
+      constexpr int cap_dac_override = 1;
+      ::prctl(PR_CAPBSET_DROP, cap_dac_override);  // root could reopen any file
+      ::dup2(writer, STDERR_FILENO);
+      return become({"run", name, "--", '/' + std::string(100'000, 'x')}, server.uri());
+    });
+    EXPECT_EQ(status_of(child), 126);
+    EXPECT_TRUE(is_free());
+    ::close(writer);
+    std::string start(1000, '\0');
+    EXPECT_GT(::read(reader, start.data(), start.size()), 0);
+    EXPECT_THAT(start, StartsWith("redis-lock: /xxx"));
+    ::close(reader);
+  }
+};
+
+TEST_F(ForeignStandardError, DoesNotBlockAsAPipe) {
+  std::array<int, 2> ends{};
+  ASSERT_EQ(::pipe2(ends.data(), O_CLOEXEC), 0);
+  expect_start_of_long_line(ends[0], ends[1]);
+}
+
+TEST_F(ForeignStandardError, DoesNotBlockAsATerminal) {
+  int reader = -1, writer = -1;
+  ASSERT_EQ(::openpty(&reader, &writer, nullptr, nullptr, nullptr), 0);
+  expect_start_of_long_line(reader, writer);
+}
+
 TEST_F(FailedJob, IsNotAwaitedAfterASuccess) {
   for (const auto* const subcommand : {"run", "once"}) {
     EXPECT_EQ(status_of(job({subcommand, "--grace", "1h"}, "exit 0")), 0);
@@ -180,6 +230,29 @@ TEST_F(FailedJob, StillReportsALossIfItLeavesNoProcess) {
   EXPECT_EQ(status_of(child), 75);
 }
 
+TEST_F(FailedJob, ReportsALossFromBeforeItsEndThoughAStepRemains) {
+  const auto loses_lock = "redis-cli -s " + server.endpoint().unix_socket + " flushall; exit 3";
+  for (auto words : {Words{"run"}, {"run", "--slots", "2"}, {"once"}}) {
+    words.insert(words.end(), {"--expire", "1h", "--grace", "200ms"});
+    EXPECT_EQ(status_of(job(words, loses_lock)), 75) << words[0] << ' ' << words[1];
+    EXPECT_THAT(err(), HasSubstr("was lost before the command had ended"));
+    finish_step();
+  }
+}
+
+TEST_F(FailedJob, KeepsItsStatusAfterALossDuringTheWaitThatOnlyTheReleaseFinds) {
+  auto child = start(job({"run", "--expire", "1h", "--grace", "1h"},
+                         "until [ -e fail ]; do sleep 0.01; done; exit 3"));
+  ASSERT_TRUE(exists("step"));
+  redis.command("PEXPIRE", key, 600'000);
+  std::ofstream{file("fail")}.close();
+  ASSERT_TRUE(eventually([&] { return redis.integer("PTTL", key) > 600'000; })) << "no renewal";
+  redis.command("DEL", key);
+  finish_step();
+  EXPECT_EQ(status_of(child), 3);
+  EXPECT_THAT(err(), HasSubstr("was lost before the command's remaining processes had ended"));
+}
+
 TEST_F(FailedJob, TermDuringTheWaitTerminatesTheStepUnderTheLock) {
   auto child = start(job({"run", "--expire", "2s", "--grace", "1h"}));
   ASSERT_TRUE(command_ends() && stays_held(key));
@@ -192,7 +265,7 @@ TEST_F(FailedJob, TermDuringTheWaitTerminatesTheStepUnderTheLock) {
 
 TEST_F(FailedJob, CtrlCEndsTheWait) {
   auto terminal = on_terminal(job({"run", "--grace", "1h"}));
-  ASSERT_TRUE(terminal.shows("until Ctrl+C"));
+  ASSERT_TRUE(terminal.shows("Ctrl+C interrupts them"));
   terminal.type("\x03");
   EXPECT_TRUE(terminal.shows("continue without the lock: " + step_in_message()));
   EXPECT_EQ(terminal.exit_code(), 3);
@@ -213,16 +286,51 @@ TEST_F(FailedJob, TheCtrlCThatEndsTheCommandDoesNotEndTheWait) {
   terminal.type("\x03");
   EXPECT_TRUE(command_ends() && reaches_state(guardian, "sleeping"));
   ::kill(supervisor, SIGCONT);
-  EXPECT_TRUE(terminal.shows("until Ctrl+C"));
+  EXPECT_TRUE(terminal.shows("Ctrl+C interrupts them"));
   finish_step();
   EXPECT_EQ(terminal.exit_code(), 3);
   EXPECT_FALSE(terminal.has_shown("without the lock"));
 }
 
+TEST_F(FailedJob, ClosingTheTerminalAfterCtrlCOnlyEndsTheWait) {
+  auto terminal = on_terminal(job({"run", "--grace", "1h"}, "touch ready; wait"));
+  ASSERT_TRUE(exists("ready"));
+  terminal.type("\x03");
+  ASSERT_TRUE(terminal.shows("Ctrl+C interrupts them"));
+  terminal.hang_up();
+  EXPECT_TRUE(gets_free());
+  EXPECT_TRUE(is_alive(pid_in("step")));
+  finish_step();
+  EXPECT_FALSE(step_got_term());
+}
+
+TEST_F(FailedJob, RunLeavesItsStepIfTheTerminalClosesDuringTheCleanupAfterCtrlC) {
+  auto terminal = on_terminal(job({"run", "--grace", "200ms"},
+                                  "trap 'trap \"exit 130\" HUP; touch cleans; wait' INT; "
+                                  "touch ready; wait"));
+  ASSERT_TRUE(exists("ready"));
+  terminal.type("\x03");
+  ASSERT_TRUE(exists("cleans"));
+  terminal.hang_up();
+  EXPECT_EQ(terminal.exit_code(), 130);
+  EXPECT_TRUE(is_alive(pid_in("step")));
+  finish_step();
+  EXPECT_FALSE(step_got_term());
+}
+
+TEST_F(FailedJob, ClosingTheTerminalUnderTheCommandTerminatesAStepThatIgnoresHup) {
+  auto terminal = on_terminal(job({"run", "--grace", "1h"}, "touch ready; wait"));
+  ASSERT_TRUE(exists("ready"));
+  terminal.hang_up();
+  EXPECT_TRUE(eventually([&] { return step_got_term(); }));
+  finish_step();
+  EXPECT_TRUE(gets_free());
+}
+
 TEST_F(InShell, SuspendsTheWaitAfterAFailure) {
   shell.type(REDIS_LOCK_COMMAND " run --grace 1h job -- sh -c '(" + until_signalled() +
              ") & exit 3'\n");
-  ASSERT_TRUE(shell.shows("until Ctrl+C"));
+  ASSERT_TRUE(shell.shows("Ctrl+C interrupts them"));
   shell.type("\x1a");
   EXPECT_TRUE(shell.shows("Stopped"));
   go();

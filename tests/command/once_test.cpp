@@ -55,6 +55,36 @@ TEST_F(OnceCommand, PeriodIncludesTheWaitAndTheRun) {
   EXPECT_THAT(milliseconds{redis.integer("PTTL", marker)}, AllOf(Gt(57min), Le(58min - 600ms)));
 }
 
+TEST_F(OnceCommand, PeriodIsShortenedIfTheClockIsPutForward) {
+  // Returns a day of the year and a time, for the variable TZ.
+  const auto rule = [](std::chrono::seconds from_now) {
+    const std::time_t time = std::time(nullptr) + from_now.count();
+    std::tm utc{};
+    ::gmtime_r(&time, &utc);
+    return std::to_string(utc.tm_yday) + '/' + std::to_string(utc.tm_hour) + ':' +
+           std::to_string(utc.tm_min);
+  };
+  const auto soon = rule(90min), later = rule(100 * 24h);
+  const auto spring = "STD0DST," + soon + ',' + later;
+  struct Case {
+    std::string zone, every;
+    milliseconds period;
+  };
+  for (const auto& each : {Case{spring, "24h", 23h},
+                           {spring, "121m", 61min},
+                           {spring, "2h", 2h},
+                           {"STD0DST-0:30," + soon + ',' + later, "24h", 23h + 30min},
+                           {"STD0DST," + rule(25h) + ',' + later, "24h", 24h},
+                           {"STD1DST," + later + ',' + soon, "24h", 24h}}) {
+    time_zone = each.zone;
+    ASSERT_EQ(status_of(once({"--every", each.every}, "true")), 0);
+    EXPECT_THAT(milliseconds{redis.integer("PTTL", marker)},
+                AllOf(Gt(each.period - 3min), Le(each.period - 2min)))
+        << each.every << " in " << each.zone;
+    redis.command("DEL", marker);
+  }
+}
+
 TEST_F(OnceCommand, WithoutPeriodRunsOnceForEver) {
   EXPECT_EQ(status_of(once({}, counting())), 0);
   EXPECT_EQ(status_of(once({"-n"}, counting())), 0);

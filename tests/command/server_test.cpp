@@ -141,6 +141,24 @@ TEST_F(ServerOfCommand, SkipsCommentsAndQuotedLinesThatNameTheVariable) {
   }
 }
 
+TEST_F(ServerOfCommand, NamesTheLineWhoseQuoteIsNotClosed) {
+  const auto uri = server.uri();
+  for (const auto& lines :
+       {"TITLE=\"shop\nREDIS_URL=\"" + uri + "\"\n",
+        "TITLE='shop\n export REDIS_URL = '" + uri + "'",
+        "TITLE=\"shop\nREDIS_URL=" + uri + "\nB=\"b\"\nC=\"c\n",
+        "TITLE='shop\n" + uri + "\n# it's\n", std::string{"TITLE=\"shop\nB=1\n"},
+        "REDIS_URL=\"" + uri + "\nB=\"b\"\n"}) {
+    std::ofstream{file("env")} << "A='1'\n" << lines;
+    EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64) << lines;
+    EXPECT_THAT(err(), AllOf(HasSubstr("line 2: the quotation mark"), Not(HasSubstr("shop"))))
+        << lines;
+  }
+  std::ofstream{file("env")} << "KEY='one\nMY_REDIS_URL=x\nhttps://example.com/x\ntwo'\n";
+  EXPECT_EQ(status_of({"list", "--uri-file", file("env")}), 64);
+  EXPECT_THAT(err(), HasSubstr("no line is a URI"));
+}
+
 TEST_F(ServerOfCommand, QuotesNoLineOfItsFileInAnError) {
   for (const auto& [text, reason] : std::vector<std::pair<std::string, std::string>>{
            {"", "no line is a URI"},

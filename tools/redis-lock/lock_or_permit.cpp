@@ -15,6 +15,7 @@
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/failure.hpp>
 #include <redis_lock/detail/base/thread.hpp>
+#include <redis_lock/detail/client/renewer.hpp>
 #include <redis_lock/endpoint.hpp>
 #include <redis_lock/error.hpp>
 #include <redis_lock/inspect.hpp>
@@ -263,6 +264,19 @@ std::optional<int> next_signal_that_ends_wait(const Signals& signals) {
 }
 
 }  // namespace
+
+void renew_now(const LockOrPermit& lockable) {
+  // The lock has a Client of its own, so the Renewer has no other lease. The check of a lease that
+  // may be renewed is an early renewal.
+  auto* const renewer = lockable.state().backend().renewer();
+  static_cast<redis_lock::detail::Renewer*>(renewer)->check_all_leases();
+}
+
+redis_lock::detail::Time earliest_time_of_loss(const LockOrPermit& lockable) {
+  const auto lease = lockable.state().latest_lease();
+  if (!lease->is_loss_confirmed_by_server()) return lease->owned_until();
+  return lease->end.certain_until() - lease->end.certain_renewal();
+}
 
 std::optional<Error> unlock(const LockOrPermit& lockable, const RunOptions& run, bool has_run) {
   std::optional<Error> error;

@@ -79,6 +79,13 @@ struct LockOrPermit {
 /// release is sent. Waits only briefly for that, because the server may be unresponsive.
 void abandon_wait(LockOrPermit lockable);
 
+/// Makes the background thread renew the lease immediately, which reveals a loss. Does not block.
+void renew_now(const LockOrPermit& lockable);
+
+/// Returns the earliest time at which a lost lock can have been lost. A key that Redis has reported
+/// as gone or taken can have been removed at any time since its last successful renewal.
+[[nodiscard]] redis_lock::detail::Time earliest_time_of_loss(const LockOrPermit& lockable);
+
 /// Releases the lock or the permit, and returns the error of the release, if any. If `has_run` is
 /// false, no command was started, and --at-least does not keep the lock.
 std::optional<redis_lock::Error> unlock(const LockOrPermit& lockable, const RunOptions& run,

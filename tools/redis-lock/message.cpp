@@ -167,6 +167,34 @@ void write_all(int descriptor, std::string_view text) {
   }
 }
 
+/// Writes as much of `text` as fits into the pipe `descriptor`, even if that descriptor is
+/// blocking. Unlike a write() after a poll(), splice() cannot block if another process has filled
+/// the pipe in between. Returns false if the system does not allow this way.
+bool splice_into_pipe(int descriptor, std::string_view text) {
+  std::array<int, 2> own{};
+  if (::pipe2(own.data(), O_NONBLOCK | O_CLOEXEC) != 0) return false;
+  write_all(own[1], text);
+  const bool is_done =
+      ::splice(own[0], nullptr, descriptor, nullptr, text.size(), SPLICE_F_NONBLOCK) >= 0 ||
+      errno == EAGAIN;
+  for (const int end : own) ::close(end);
+  return is_done;
+}
+
+/// Writes `text` to a blocking descriptor for as long as poll() reports room, and drops the rest.
+/// For a terminal, poll() promises room for only one small write. A line feed is written by itself,
+/// because the terminal's driver splits a write there.
+void write_while_ready(int descriptor, std::string_view text) {
+  constexpr std::size_t terminal_buffer_size = 256;
+  pollfd ready{descriptor, POLLOUT, 0};
+  while (!text.empty() && ::poll(&ready, 1, 0) == 1 && (ready.revents & POLLOUT) != 0) {
+    const auto piece =
+        text.substr(0, std::clamp<std::size_t>(text.find('\n'), 1, terminal_buffer_size));
+    write_all(descriptor, piece);
+    text.remove_prefix(piece.size());
+  }
+}
+
 }  // namespace
 
 std::string printable(std::string_view text) {
@@ -270,8 +298,9 @@ void write_stderr(std::string_view message) {
     ::close(own);
     return;
   }
-  pollfd ready{STDERR_FILENO, POLLOUT, 0};
-  if (::poll(&ready, 1, 0) == 1 && (ready.revents & POLLOUT) != 0) write_all(STDERR_FILENO, text);
+  // After su or sudo, the file belongs to another user, and cannot be reopened.
+  if (S_ISFIFO(kind.st_mode) && splice_into_pipe(STDERR_FILENO, text)) return;
+  write_while_ready(STDERR_FILENO, text);
 }
 
 void log_line(std::string_view text) { write_stderr("redis-lock: " + std::string(text) + '\n'); }

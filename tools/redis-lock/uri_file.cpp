@@ -54,6 +54,18 @@ std::string_view unindented(std::string_view text) {
   return text.substr(std::min(text.size(), text.find_first_not_of(" \t")));
 }
 
+std::string_view without_export(std::string_view line) {
+  const bool has_export = line.starts_with("export ") || line.starts_with("export\t");
+  return has_export ? unindented(line.substr(7)) : line;
+}
+
+bool is_bare_uri(std::string_view line) { return line.find("://") < line.find_first_of("= \t"); }
+
+/// Returns the text before the first '=' of a line, without blanks and quotes.
+std::string_view variable_of(std::string_view line) {
+  return without_blanks_and_quotes(line.substr(0, line.find('=')));
+}
+
 /// Returns the position of the first `quote` in the text, or npos. Between double quotes, a
 /// backslash escapes the next character.
 std::size_t closing_quote(std::string_view text, char quote) {
@@ -103,12 +115,34 @@ class UriFinder {
 
   /// Returns the URI of the lines so far, or nothing if there is none.
   [[nodiscard]] const std::optional<std::string>& uri() const { return uri_; }
+  /// Returns why the lines so far have no URI.
+  [[nodiscard]] std::string reason_for_no_uri() const {
+    if (!reason_for_skipped_uri_.empty()) return reason_for_skipped_uri_;
+    if (is_inside_quotes()) return at_line(quote_line_number_, missing_quote);
+    return "no line is a URI, such as redis://localhost:6379, or sets REDIS_URL";
+  }
+
+ private:
+  static constexpr const char* missing_quote = "the quotation mark that ends this value is missing";
+
+  [[nodiscard]] static std::string at_line(std::size_t number, const std::string& reason) {
+    return "line " + std::to_string(number) + ": " + reason;
+  }
   /// Returns whether the lines so far end inside the quoted value of another variable.
   [[nodiscard]] bool is_inside_quotes() const { return open_quote_ != '\0'; }
 
- private:
   /// Skips a further line of a quoted value, such as a certificate. Such a line is not a setting.
   void continue_quoted_value(std::string_view line) {
+    // If a value lacks its closing quote, any later quote ends it, even the one before the URI.
+    const auto setting = without_export(without_blanks_and_quotes(line));
+    const bool has_redis_scheme = setting.starts_with("redis") || setting.starts_with("valkey") ||
+                                  setting.starts_with("unix");
+    if ((has_redis_scheme && is_bare_uri(setting)) || variable_of(setting) == "REDIS_URL") {
+      reason_for_skipped_uri_ = at_line(
+          quote_line_number_, "the quotation mark of this value is not closed before line " +
+                                  std::to_string(line_number_) +
+                                  ", so the URI there counts as a part of the value");
+    }
     const auto end = closing_quote(line, open_quote_);
     if (end == line.npos) return;
     open_quote_ = '\0';
@@ -118,9 +152,8 @@ class UriFinder {
   void read_setting(std::string_view line) {
     // In an EnvironmentFile of systemd, a ';' also begins a comment.
     if (line.empty() || line.front() == '#' || line.front() == ';') return;
-    if (line.starts_with("export ") || line.starts_with("export\t"))
-      line = unindented(line.substr(7));
-    if (line.find("://") < line.find_first_of("= \t")) {
+    line = without_export(line);
+    if (is_bare_uri(line)) {
       if (!uri_) is_bare_ = true;
       if (is_bare_) set_uri(line);
       return;
@@ -128,15 +161,16 @@ class UriFinder {
 
     const auto equals = line.find('=');
     if (equals == line.npos) return;
-    const auto name = without_blanks_and_quotes(line.substr(0, equals));
+    const auto name = variable_of(line);
     const auto value = unindented(line.substr(equals + 1));
     const bool is_quoted = value.starts_with('"') || value.starts_with('\'');
     const auto end_of_quotes = is_quoted ? closing_quote(value.substr(1), value.front()) : 0;
     const auto comment =
         std::min(value.find(" #", end_of_quotes), value.find("\t#", end_of_quotes));
     if (name == "REDIS_URL") {
-      if (has_shell_syntax(value.substr(0, comment))) refuse_shell_syntax();
-      return set_uri(value.substr(0, comment));
+      if (!has_shell_syntax(value.substr(0, comment))) return set_uri(value.substr(0, comment));
+      if (end_of_quotes == value.npos) refuse(missing_quote);
+      refuse_shell_syntax();
     }
     // A '#' begins a comment only if nothing before it can quote it, apart from a closed value.
     const auto start = line.size() - value.size();
@@ -148,8 +182,10 @@ class UriFinder {
                             line.find_first_of(quoting, after_quotes) > hash;
     if (mentions_assignment(is_comment ? line.substr(0, hash) : line)) refuse_shell_syntax();
     // In `grep "NAME=" file`, the quotation mark after the '=' does not begin a value.
-    if (end_of_quotes == value.npos && std::ranges::count(name, value.front()) % 2 == 0)
+    if (end_of_quotes == value.npos && std::ranges::count(name, value.front()) % 2 == 0) {
       open_quote_ = value.front();
+      quote_line_number_ = line_number_;
+    }
   }
 
   void set_uri(std::string_view text) {
@@ -168,7 +204,7 @@ class UriFinder {
         "interpreted: write REDIS_URL='URI' on a line of its own, and REDIS_URL= on no other line");
   }
   [[noreturn]] void refuse(const std::string& reason) const {
-    refuse_uri_file(path_, "line " + std::to_string(line_number_) + ": " + reason);
+    refuse_uri_file(path_, at_line(line_number_, reason));
   }
 
   std::string path_;
@@ -176,6 +212,9 @@ class UriFinder {
   std::optional<std::string> uri_;
   bool is_bare_ = false;    // whether uri_ is a line of its own, and not the value of REDIS_URL
   char open_quote_ = '\0';  // the quotation mark that ends the current value; '\0' outside quotes
+  std::size_t quote_line_number_ = 0;  // the line in which open_quote_ was opened
+  /// The message for a URI inside the quoted value of another variable. Empty if there is none.
+  std::string reason_for_skipped_uri_;
 };
 
 /// Returns the text of the URI in the file.
@@ -197,9 +236,7 @@ std::string read_uri_text(const std::string& path) {
     if (may_stay_open && finder.uri() && file.rdbuf()->in_avail() <= 0) break;
   }
   if (finder.uri()) return *finder.uri();
-  if (finder.is_inside_quotes())
-    refuse_uri_file(path, "the quotation mark that ends the value of a variable is missing");
-  refuse_uri_file(path, "no line is a URI, such as redis://localhost:6379, or sets REDIS_URL");
+  refuse_uri_file(path, finder.reason_for_no_uri());
 }
 
 }  // namespace
