@@ -30,13 +30,14 @@ time_compilation() {
   printf '{"figure": "compile_seconds", "case": "%s", "sample": %s}\n' "$1" "$seconds"
 }
 
-# write_program <header> <file> [<type>]: writes a source file that includes the header, locks and unlocks. It gets
-# its server as a parameter of that type. The default is a URI, from which the file constructs a Client.
+# write_program <header> <file> [<type> [<lease>]]: writes a source file that includes the header, locks and unlocks.
+# It gets its server as a parameter of that type. The default is a URI, from which the file constructs a Client. A
+# borrowed connection needs a lease.
 write_program() {
   cat >"$2" <<END
 #include <redis_lock/$1>
 void work(${3:-const char*} server) {
-  redis_lock::Lock lock{server, "name"};
+  redis_lock::Lock lock{server, "name"${4:+, $4}};
   lock.lock();
   lock.unlock();
 }
@@ -53,7 +54,7 @@ compile_programs() {
     write_program "$header" "$program" 'const redis_lock::Client&'
     time_compilation "further file, $header" "$program" || return
   done
-  write_program lock.hpp "$program" 'redisContext*'
+  write_program lock.hpp "$program" 'redisContext*' 'std::chrono::seconds{30}'
   time_compilation 'file, borrowed' "$program"
 }
 
