@@ -155,8 +155,9 @@ class PendingRelease : Pinned {
     const auto signal_expire = signal_lifetime();
     if (command_form_ == CommandForm::wake)
       return add(probe_call(*keys, ProbeMode::wake_first, signal_expire));
+    // The restart may have erased the holders of other permits too, so wake only one waiter.
     if (command_form_ == CommandForm::wake_after_loss)
-      return add(wake_one_call(*keys, signal_expire));
+      return add(probe_call(*keys, ProbeMode::wake_one, signal_expire));
     const bool has_split_keys = command_form_ == CommandForm::split_keys;
     if (has_split_keys && !keys->uses_sorted_set()) {
       add({&release_quietly_script, {keys->lock}, {id, min_hold_left_}});

@@ -1,9 +1,9 @@
 #pragma once
 
 #include <algorithm>
-#include <charconv>
 #include <chrono>
 #include <cstddef>
+#include <limits>
 #include <optional>
 
 #include <redis_lock/detail/base/deadline.hpp>
@@ -12,6 +12,7 @@
 #include <redis_lock/detail/protocol/errors.hpp>
 #include <redis_lock/detail/protocol/eviction.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
+#include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/reply.hpp>
 
@@ -86,10 +87,8 @@ class RestartRule {
   /// Returns whether the reply to INFO shows a server that may have started after the lock was
   /// found held. Redis subtracts whole seconds, so its uptime can be up to a second too long.
   [[nodiscard]] bool may_have_restarted(const Reply& info, Time now) const {
-    const auto text = info_field(info, "uptime_in_seconds");
-    int uptime = 0;
-    if (std::from_chars(text.data(), text.data() + text.size(), uptime).ec != std::errc{})
-      return false;
+    constexpr int never_restarted = std::numeric_limits<int>::max();
+    const int uptime = leading_number(info_field(info, "uptime_in_seconds"), never_restarted);
     return std::chrono::seconds{uptime} < now - found_held_at_ + std::chrono::seconds{1};
   }
 
