@@ -58,7 +58,8 @@ class DeferredUnlockReport : Pinned {
     lease_->record_loss(reason);
     try {
       const auto loss = lease_->make_loss_failure();
-      // If the event still reaches a callback, the dispatcher decides again.
+      // The lock object may be destroyed before on_lost or on_event receives the loss, so attach
+      // the error. If one of these callbacks does run, the dispatcher does not print the error.
       const bool is_error =
           lease_->dispatcher->is_loss_an_error(lease_->is_loss_shown(), /*gets_event=*/false);
       notify(Event::Kind::lost, is_error ? &loss : nullptr);
