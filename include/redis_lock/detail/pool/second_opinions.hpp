@@ -11,9 +11,9 @@ namespace redis_lock::detail {
 /// Limits how often the operations of one Client seek a second opinion on MISCONF: see RetryPolicy.
 ///
 /// Each second opinion opens a connection and closes another, whose port stays taken for a minute.
-/// While the server cannot save, a busy Client would so use up the ports of its host. The limit
-/// applies only while second opinions confirm the error, because after a failover, many callers
-/// need one at the same moment.
+/// Without a limit, a busy Client would use up the ports of its host while the server cannot save.
+/// The limit applies only while second opinions confirm the error, because after a failover, many
+/// callers need one at the same moment.
 ///
 /// Does not read the clock. Safe to share between threads.
 class SecondOpinions : Pinned {
