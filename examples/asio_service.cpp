@@ -59,8 +59,8 @@ asio::awaitable<void> serve_request(redis_lock::Client client, Connection connec
   redis_lock::Lock lock{client, name};
   // Without as_tuple, || would keep waiting for the connection if the wait for the lock failed.
   auto first =
-      co_await(async_lock_for(lock, limit, as_tuple(asio::use_awaitable)) ||
-               connection.async_wait(Connection::wait_read, as_tuple(asio::use_awaitable)));
+      co_await (async_lock_for(lock, limit, as_tuple(asio::use_awaitable)) ||
+                connection.async_wait(Connection::wait_read, as_tuple(asio::use_awaitable)));
   if (first.index() == 1) {
     std::cout << "request: its client has gone away\n";
     co_return;

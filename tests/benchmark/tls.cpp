@@ -52,8 +52,7 @@ class TlsServer {
   void close_connections() { redis_.say("CLIENT KILL TYPE normal"); }
 
   /// Waits until `count` connections are blocked. Calls `meanwhile()` every few milliseconds.
-  void await_blocked(
-      std::size_t count, const std::function<void()>& meanwhile = [] {}) {
+  void await_blocked(std::size_t count, const std::function<void()>& meanwhile = [] {}) {
     const auto give_up_at = Clock::now() + 60s;
     while (blocked() < count) {
       if (Clock::now() > give_up_at) throw std::runtime_error("the waiters do not block");

@@ -70,8 +70,7 @@ class Namespaces : public CommandTest {
     ASSERT_TRUE(guard.try_lock());
     tenant.cache.set(guard, tenant.id, 1h);
 
-    EXPECT_TRUE(redis_lock::call_once(
-        tenant.client, "nightly", 1h, [] {}, tenant.own()));
+    EXPECT_TRUE(redis_lock::call_once(tenant.client, "nightly", 1h, [] {}, tenant.own()));
     EXPECT_FALSE(redis_lock::call_once(tenant.client, "nightly", 1h, [] {}));
   }
 

@@ -108,8 +108,7 @@ std::string refusal_by_class(const std::string& column, const Options& options) 
     const auto create = [] { return "value"; };
     static_cast<void>(redis_lock::Cache{client, "c:"}.get_or_create("n", 1s, create, options));
   } else if (column == "call_once") {
-    redis_lock::call_once(
-        client, "n", 1s, [] {}, options);
+    redis_lock::call_once(client, "n", 1s, [] {}, options);
   } else {
     ADD_FAILURE() << "unknown column: " << column;
   }

@@ -244,8 +244,7 @@ TYPED_TEST(WithoutMemory, AnOperationFailsAndTheNextOneWorks) {
       {
         auto lock = this->lock_with(each);
         const auto prepare = [&] { use.before(lock); };
-        at_each_allocation(
-            prepare, [&] { use.use(lock); }, [&] { this->expect_works(lock); });
+        at_each_allocation(prepare, [&] { use.use(lock); }, [&] { this->expect_works(lock); });
       }
       this->expect_balance();
       if (this->HasFailure()) return;

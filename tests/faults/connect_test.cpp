@@ -398,7 +398,7 @@ TEST_F(AddressesOfAName, AreNotUsedWhileTheResolverDeniesTheName) {
 class Alarms : redis_lock::detail::Pinned {
  public:
   Alarms() {
-    struct sigaction action {};
+    struct sigaction action{};
     action.sa_handler = [](int) {};
     ::sigaction(SIGALRM, &action, &before_);
     set(2000);
@@ -414,7 +414,7 @@ class Alarms : redis_lock::detail::Pinned {
     ::setitimer(ITIMER_REAL, &timer, nullptr);
   }
 
-  struct sigaction before_ {};
+  struct sigaction before_{};
 };
 
 TEST(SignalsWhileConnecting, DoNotEndTheAttempt) {

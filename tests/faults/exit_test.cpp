@@ -166,9 +166,7 @@ using EarlyClient = OnOwnServer;
 TEST_F(EarlyClient, PausesBetweenItsAttemptsToRelease) {
   Proxy proxy{server.endpoint(), Transport::unix_socket};
   std::filesystem::create_symlink(proxy.endpoint().unix_socket, early_path);
-  Lock lock{early_client, name,
-            with(
-                &Options::on_error, [](const Error&) {}, leased_for(600s))};
+  Lock lock{early_client, name, with(&Options::on_error, [](const Error&) {}, leased_for(600s))};
   lock.lock();
   proxy.refuse_connections();
   proxy.drop_connections();

@@ -61,9 +61,8 @@ TEST_F(DistantDiscoveryServers, AreAskedOnceForManyCallers) {
   const Client client{"redis+sentinel://:pw@" + addresses() + "/m?retry_for=0&command_timeout=2s"};
   std::vector<std::future<bool>> all;
   for (int i = 0; i < callers; ++i) {
-    all.push_back(in_background([&client, i] {
-      return Lock{client, std::to_string(i), leased_for(60s)}.try_lock();
-    }));
+    all.push_back(in_background(
+        [&client, i] { return Lock{client, std::to_string(i), leased_for(60s)}.try_lock(); }));
   }
   for (auto& each : all) EXPECT_TRUE(each.get());
   EXPECT_LT(connections(), callers / 2);

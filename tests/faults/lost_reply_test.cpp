@@ -135,8 +135,7 @@ TEST_F(LostReply, ToAnUnlockedSetOfTheCache) {
     EXPECT_TRUE(eventually([this] { return redis.exists("cache:price"); }));
     redis.command("SET", "cache:price", "newer");
   };
-  result_of_retry(
-      "SET", [this] { patient_cache.set("price", "1", 1h); }, store_newer_value);
+  result_of_retry("SET", [this] { patient_cache.set("price", "1", 1h); }, store_newer_value);
   EXPECT_EQ(patient_cache.get("price"), "1");
 
   expect_failure("SET", [this] { hasty_cache.set("price", "2", 1h); });
@@ -215,30 +214,24 @@ TEST_F(LostReply, ToTheMarkerOfCallOnce) {
 }
 
 TEST_F(LostReply, ToTheResetOfALock) {
-  expect_reset(Role::lock, FreesNextHolder::second_call, [this](const Client& client) {
-    return Lock{client, name}.reset();
-  });
+  expect_reset(Role::lock, FreesNextHolder::second_call,
+               [this](const Client& client) { return Lock{client, name}.reset(); });
 }
 
 TEST_F(LostReply, ToTheResetOfAHolder) {
-  expect_reset(Role::lock, FreesNextHolder::never, [this](const Client& client) {
-    return Lock{client, name}.reset("old");
-  });
-  expect_reset(Role::writer, FreesNextHolder::never, [this](const Client& client) {
-    return SharedLock{client, name}.reset("old");
-  });
-  expect_reset(Role::permit, FreesNextHolder::never, [this](const Client& client) {
-    return Semaphore{client, name, 1}.reset("old");
-  });
+  expect_reset(Role::lock, FreesNextHolder::never,
+               [this](const Client& client) { return Lock{client, name}.reset("old"); });
+  expect_reset(Role::writer, FreesNextHolder::never,
+               [this](const Client& client) { return SharedLock{client, name}.reset("old"); });
+  expect_reset(Role::permit, FreesNextHolder::never,
+               [this](const Client& client) { return Semaphore{client, name, 1}.reset("old"); });
 }
 
 TEST_F(LostReply, ToTheResetOfAnotherClass) {
-  expect_reset(Role::writer, FreesNextHolder::second_call, [this](const Client& client) {
-    return SharedLock{client, name}.reset();
-  });
-  expect_reset(Role::permit, FreesNextHolder::second_call, [this](const Client& client) {
-    return Semaphore{client, name, 1}.reset();
-  });
+  expect_reset(Role::writer, FreesNextHolder::second_call,
+               [this](const Client& client) { return SharedLock{client, name}.reset(); });
+  expect_reset(Role::permit, FreesNextHolder::second_call,
+               [this](const Client& client) { return Semaphore{client, name, 1}.reset(); });
   expect_reset(Role::lock, FreesNextHolder::second_call,
                [](const Client& client) { return redis_lock::reset_all(client); });
 }
@@ -277,8 +270,7 @@ TEST_F(LostReply, ToTheResetOfAMarker) {
     EXPECT_TRUE(eventually([this] { return !redis.exists("once:name"); }));
     redis.command("SET", "once:name", "second", "PX", 60'000);
   };
-  (void)result_of_retry(
-      "EVAL", [&] { return patient.remove_marker(marker); }, run_again);
+  (void)result_of_retry("EVAL", [&] { return patient.remove_marker(marker); }, run_again);
   ASSERT_EQ(redis.string("GET", "once:name"), "second");
 
   const auto next_marker = hasty.read_marker(soon).value();

@@ -100,9 +100,7 @@ TEST_F(StandardError, GetsALossThatArrivesTooLateForOnLost) {
     Proxy proxy{server.endpoint()};
     const Client client{proxy.uri("command_timeout=20s")};
     {
-      Lock lock{client, name,
-                with(
-                    &Options::on_lost, [](std::error_code) {}, deferred())};
+      Lock lock{client, name, with(&Options::on_lost, [](std::error_code) {}, deferred())};
       const std::lock_guard guard{lock};
       redis.command("DEL", key);
       proxy.pause();

@@ -310,9 +310,7 @@ TEST_F(MisusedContext, IsShutDownIfErrorsHideWhoseRepliesHaveArrived) {
   const FakeServer busy{
       FakeServer::each_command([](const Command&) { return "-BUSY script\r\n"; })};
   context = connect_hiredis(busy.endpoint());
-  EXPECT_EQ(error_of([&] {
-              return Lock{context.get(), name, 30s}.try_lock();
-            }),
+  EXPECT_EQ(error_of([&] { return Lock{context.get(), name, 30s}.try_lock(); }),
             errc::server_error);
   EXPECT_NE(context->err, 0);
 }
@@ -320,9 +318,7 @@ TEST_F(MisusedContext, IsShutDownIfErrorsHideWhoseRepliesHaveArrived) {
 TEST_F(MisusedContext, IsShutDownIfItsOwnersUnreadErrorNamesEcho) {
   connect();
   send("ECHO");
-  EXPECT_EQ(error_of([&] {
-              return Lock{context.get(), name, 30s}.try_lock();
-            }),
+  EXPECT_EQ(error_of([&] { return Lock{context.get(), name, 30s}.try_lock(); }),
             errc::protocol_error);
   EXPECT_NE(context->err, 0);
 }

@@ -134,10 +134,7 @@ TEST(CacheArguments, OfACreationAreRefusedBeforeAnyIo) {
   const auto complaint = [](const std::string& prefix, const std::string& key,
                             const Options& options = {}, milliseconds ttl = 60s) {
     Cache cache{Client{"unix:///nowhere?retry_for=0"}, prefix};
-    return message_of([&] {
-      return cache.get_or_create(
-          key, ttl, [] { return ""; }, options);
-    });
+    return message_of([&] { return cache.get_or_create(key, ttl, [] { return ""; }, options); });
   };
   const auto is_accepted = HasSubstr("/nowhere");
   EXPECT_THAT(complaint("cache:", "a"), is_accepted);
@@ -175,9 +172,7 @@ TEST(CacheArguments, NeverReachTheKeysOfAnotherClass) {
         [&] { cache.invalidate(key); },
         [&] { cache.invalidate(key, [] {}); },
         [&] { (void)cache.lock(key); },
-        [&] { cache.get_or_create(key, [] {
-                return CacheEntry{"value", 60s};
-              }); }};
+        [&] { cache.get_or_create(key, [] { return CacheEntry{"value", 60s}; }); }};
     for (const auto& operation : operations) {
       EXPECT_THAT(message_of<std::invalid_argument>(operation), HasSubstr("a prefix of its own"))
           << prefix << " + " << key;
@@ -208,10 +203,7 @@ TEST(CacheArguments, OfARefreshAreChecked) {
   const auto complaint = [&](milliseconds ttl, milliseconds refresh_after) {
     redis_lock::CacheTerms terms;
     terms.refresh_after = refresh_after;
-    return message_of([&] {
-      return cache.get_or_create(
-          "a", ttl, [] { return ""; }, {}, terms);
-    });
+    return message_of([&] { return cache.get_or_create("a", ttl, [] { return ""; }, {}, terms); });
   };
   EXPECT_THAT(complaint(60s, 0ms), HasSubstr("refresh_after must be positive"));
   EXPECT_THAT(complaint(redis_lock::no_expiry, 1s), HasSubstr("refresh_after needs a ttl"));
@@ -507,9 +499,7 @@ TEST_F(CacheWaiters, KeepTheirOwnMaxWaitInTheQueueOfTheProcess) {
   redis_lock::CacheTerms terms;
   terms.max_wait = 50ms;
   const Stopwatch watch;
-  EXPECT_EQ(cache.get_or_create(
-                name, 60s, [] { return "hurried"; }, {}, terms),
-            "hurried");
+  EXPECT_EQ(cache.get_or_create(name, 60s, [] { return "hurried"; }, {}, terms), "hurried");
   EXPECT_GE(watch.elapsed(), terms.max_wait);
   maker.unlock();
   EXPECT_EQ(patient.get(), "own");
@@ -711,9 +701,7 @@ TEST_F(CacheInTrouble, ReturnsTheOldValueWithoutRetriesWhileWritesAreRefused) {
   terms.refresh_before = 1h;
   Cache patient{Client{server.uri("retry_for=20s")}};
   const Stopwatch watch;
-  EXPECT_EQ(patient.get_or_create(
-                "key", 2h, [] { return "fresh"; }, options, terms),
-            "old");
+  EXPECT_EQ(patient.get_or_create("key", 2h, [] { return "fresh"; }, options, terms), "old");
   EXPECT_LT(watch.elapsed(), 10s);
   EXPECT_EQ(reported, 1);
   EXPECT_THAT(complaints, HasSubstr("NOREPLICAS"));

@@ -106,7 +106,9 @@ TEST_F(SlowCallback, OfOneThreadDoesNotStopTheOthers) {
 using CallbackLifetime = SlowCallback;
 
 TEST_F(CallbackLifetime, MayEndTheLockAndItsClient) {
-  { Lock{Client{test_uri()}, name}.lock(); }  // ThreadSanitizer starts a thread of its own
+  {
+    Lock{Client{test_uri()}, name}.lock();
+  }  // ThreadSanitizer starts a thread of its own
   const auto before = threads_of_this_process();
   std::atomic<bool> called_late{false};
   // The event that ends the lock. No lock here is released: then on_lost ends it.
@@ -147,7 +149,9 @@ TEST_F(CallbackLifetime, MayEndTheLockAndItsClient) {
 }
 
 TEST_F(CallbackLifetime, OfAThreadEndsWhenItIsIdle) {
-  { Lock{Client{test_uri()}, name}.lock(); }
+  {
+    Lock{Client{test_uri()}, name}.lock();
+  }
   const auto before = threads_of_this_process();
   {
     std::atomic<bool> reported{false};

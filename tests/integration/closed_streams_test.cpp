@@ -59,7 +59,9 @@ TEST(ClosedStreams, AreNotOpenedByOtherLibraries) {
   EXPECT_EQ(exit_code_without_streams([&] {
               {
                 const StandardStreamGuard guard;
-                { const StandardStreamGuard another; }
+                {
+                  const StandardStreamGuard another;
+                }
                 if (opened() < 3) return 100;
               }
               const int left_open = open_streams();
@@ -93,7 +95,9 @@ TEST(ClosedStreams, AreGuardedWithoutLeakingADescriptor) {
   Child child{[] {
     const int lowest_free = ::dup(STDERR_FILENO);
     ::close(lowest_free);
-    { const redis_lock::detail::system::StandardStreamGuard guard; }
+    {
+      const redis_lock::detail::system::StandardStreamGuard guard;
+    }
     return ::dup(STDERR_FILENO) - lowest_free;
   }};
   EXPECT_EQ(child.exit_code(), 0);

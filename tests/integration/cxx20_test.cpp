@@ -469,10 +469,8 @@ TEST_F(CallOnceUntilStopped, EndsItsWait) {
   runner.lock();
   std::stop_source stop;
   auto waits = in_background([&] {
-    return error_of([&] {
-      return redis_lock::call_once(
-          client, name, 60s, [] {}, {}, stop.get_token());
-    });
+    return error_of(
+        [&] { return redis_lock::call_once(client, name, 60s, [] {}, {}, stop.get_token()); });
   });
   ASSERT_TRUE(are_waiting(1));
   stop.request_stop();
@@ -487,10 +485,8 @@ TEST_F(CallOnceUntilStopped, EndsItsWaitForRedis) {
     is_frozen ? server.pause() : server.kill();
     std::stop_source stop;
     auto waits = in_background([&] {
-      return error_of([&] {
-        return redis_lock::call_once(
-            patient, name, 60s, [] {}, {}, stop.get_token());
-      });
+      return error_of(
+          [&] { return redis_lock::call_once(patient, name, 60s, [] {}, {}, stop.get_token()); });
     });
     EXPECT_EQ(waits.wait_for(100ms), std::future_status::timeout);
     stop.request_stop();

@@ -145,7 +145,7 @@ int sockets_of_a_child() {
   if (child == 0) {
     int sockets = 0;
     for (int number = 0; number < 250; ++number) {
-      struct stat kind {};
+      struct stat kind{};
       if (::fstat(number, &kind) == 0 && S_ISSOCK(kind.st_mode)) ++sockets;
     }
     ::_exit(sockets);

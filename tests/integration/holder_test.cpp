@@ -145,9 +145,8 @@ TEST_P(TimedWait, GetsADeletedLockOverABorrowedConnection) {
 }
 
 TEST_P(TimedWait, GetsTheDeletedLastLockOfAMultiLock) {
-  expect_success_after_del([&] {
-    return try_within_limit(redis_lock::MultiLock{client, {"a" + name, name}});
-  });
+  expect_success_after_del(
+      [&] { return try_within_limit(redis_lock::MultiLock{client, {"a" + name, name}}); });
 }
 
 using AsynchronousTimedWait = TimedWait;

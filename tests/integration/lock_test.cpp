@@ -58,8 +58,7 @@ TEST_F(LockTaking, CountsTheLeaseFromBeforeItsCommand) {
 }
 
 TEST_F(LockTaking, ExpiresEarlyEnoughToReportALossIfItIsWatched) {
-  const auto reporting = with(
-      &Options::on_lost, [](std::error_code) {}, leased_for(10min));
+  const auto reporting = with(&Options::on_lost, [](std::error_code) {}, leased_for(10min));
   const auto owned_for = certain(10min) - 100ms;
   for (const auto& options : {renewed_for(10min), reporting}) {
     Lock lock{client, name, options};

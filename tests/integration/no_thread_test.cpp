@@ -154,7 +154,9 @@ TEST_F(WithoutThreads, AsyncCallbacksQueueForTheOnlyCallbackThread) {
 }
 
 TEST_F(OnRedis, ManyWaitsNeedTwoThreads) {
-  { Lock{Client{test_uri()}, name}.lock(); }  // ThreadSanitizer starts a thread of its own
+  {
+    Lock{Client{test_uri()}, name}.lock();
+  }  // ThreadSanitizer starts a thread of its own
   const auto before = threads_of_this_process();
   constexpr int many = 300;
   const Client own{test_uri()};

@@ -100,9 +100,13 @@ TEST_F(SeveralLocks, MayBeAdoptedOrMixedWithOtherMutexes) {
     EXPECT_FALSE(in_background([&] { return mutex.try_lock(); }).get());
   }
   std::lock(first, mutex);
-  { const std::scoped_lock adopted{std::adopt_lock, first, mutex}; }
+  {
+    const std::scoped_lock adopted{std::adopt_lock, first, mutex};
+  }
   std::lock(first, second);
-  { const std::scoped_lock adopted{std::adopt_lock, second, first}; }
+  {
+    const std::scoped_lock adopted{std::adopt_lock, second, first};
+  }
   EXPECT_FALSE(is_any_held());
   EXPECT_TRUE(std::unique_lock(mutex, std::try_to_lock));
 }
@@ -182,9 +186,7 @@ TEST_F(SeveralLocks, DoNotKeepOnePermitWhileTheyWaitForAnother) {
 TEST_F(SeveralLocks, AreAllReleasedAfterAnError) {
   FakeLock first{client, a}, second{client, b}, third{client, c};
   third.fail_next(errc::server_error);
-  EXPECT_EQ(error_of([&] {
-              const std::scoped_lock all{third, second, first};
-            }),
+  EXPECT_EQ(error_of([&] { const std::scoped_lock all{third, second, first}; }),
             errc::server_error);
   EXPECT_FALSE(first.locked() || second.locked() || third.locked());
 }
@@ -209,9 +211,7 @@ TEST_F(SeveralLocks, ReportAThreadThatWouldWaitForItself) {
 TEST_F(SeveralLocks, ReportAReaderThatWouldWaitToWrite) {
   SharedLock first{client, a}, second{client, b};
   const std::shared_lock reading{second};
-  EXPECT_EQ(error_of([&] {
-              const std::scoped_lock both{first, second};
-            }),
+  EXPECT_EQ(error_of([&] { const std::scoped_lock both{first, second}; }),
             std::errc::resource_deadlock_would_occur);
   EXPECT_EQ(client.stats().acquired, 1U) << "it is reported before any wait";
 }

@@ -139,7 +139,7 @@ void expect_other_file_to_stay_open(Transport transport,
   context->err = REDIS_ERR_EOF;
   run_job(context.get(), {}, "job", redis_lock::Options::fixed_lease(1h), [] { return false; });
   ASSERT_EQ(file, number);
-  struct stat status {};
+  struct stat status{};
   ASSERT_EQ(::fstat(file, &status), 0);
   ASSERT_FALSE(S_ISSOCK(status.st_mode)) << "what is written to the file would go to Redis";
   ::close(file);

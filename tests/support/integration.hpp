@@ -69,7 +69,7 @@ inline milliseconds certain(milliseconds lease) { return lease - lease / 100 - m
 
 /// Returns options with another value of one field, as in with(&Options::fencing, true).
 template <class Field, class Value>
-Options with(Field Options::*field, Value&& value, Options options = {}) {
+Options with(Field Options::* field, Value&& value, Options options = {}) {
   options.*field = std::forward<Value>(value);
   return options;
 }

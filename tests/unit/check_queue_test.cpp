@@ -83,9 +83,7 @@ class PacedChecks : public ::testing::Test {
                        return batches.emplace_back(
                            std::make_shared<Batch>(std::move(batch), until));
                      },
-                     [](Slot slot) {
-                       return Address{"", slot};
-                     }});
+                     [](Slot slot) { return Address{"", slot}; }});
 };
 
 TEST_F(PacedChecks, Take64LeasesForEachReplyTheEarliestFirst) {

@@ -259,9 +259,7 @@ TEST(Renewal, IsNotHeldUpByAnotherServer) {
       Renewer::Hooks{[](Leases batch, Time until) {
                        return std::make_shared<Renewing>(std::move(batch), until);
                      },
-                     [](Slot slot) {
-                       return redis_lock::Address{"", slot};
-                     }});
+                     [](Slot slot) { return redis_lock::Address{"", slot}; }});
   loop->add(renewer);
   renewer->start();
   const auto silent = begin_lease(10s), other = begin_lease(10s);

@@ -235,8 +235,7 @@ bool run(const Arguments& arguments, const Setup& setup, const std::string& fold
   if (awaited_violation()) {
     nemesis.watch_until(end, [&] { return interrupted || interim.poll(); });
   } else {
-    nemesis.inject_until(
-        end, [&] { return interim.poll(); }, interrupted);
+    nemesis.inject_until(end, [&] { return interim.poll(); }, interrupted);
     // The faults of a short run may leave no calm time, in which alone wake-ups can be judged.
     if (mistake() == Mistake::none && !interim.has_found())
       nemesis.stay_calm_for(bounds.settle() + 3 * bounds.idle, interrupted);
