@@ -8,7 +8,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-test_programs=(unit/redis_lock_unit_test integration/redis_lock_cxx20_test)
+test_programs=(unit/redis_lock_unit_test integration/redis_lock_stop_token_test)
 parts=()
 if [[ ${1:-} == --all ]]; then
   shift
@@ -62,12 +62,12 @@ heading "valgrind: ${test_programs[*]}"
 rm -rf "$logs"
 mkdir -p "$logs"
 # Three at a time: the integration tests take longer than the others together, and wait for half of it.
-(for program in unit/redis_lock_unit_test integration/redis_lock_cxx20_test; do check "$program"; done) &
+(for program in unit/redis_lock_unit_test integration/redis_lock_stop_token_test; do check "$program"; done) &
 for part in "${parts[@]}"; do check integration/redis_lock_integration_test $part 2 & done
 wait
 
 failed=0
-for name in redis_lock_unit_test redis_lock_cxx20_test "${parts[@]/#/redis_lock_integration_test-}"; do
+for name in redis_lock_unit_test redis_lock_stop_token_test "${parts[@]/#/redis_lock_integration_test-}"; do
   result=$logs/$name-result
   heading "$name: $(tail -n 1 "$logs/$name-output")"
   if [[ ! -e $result || -s $result ]]; then

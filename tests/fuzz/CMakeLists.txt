@@ -25,8 +25,6 @@ function(redis_lock_fuzz_test target)
   file(MAKE_DIRECTORY ${finds})
 
   add_executable(${program} ${target}_fuzz.cpp)
-  set_target_properties(${program} PROPERTIES
-    CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
   target_compile_options(${program} PRIVATE ${optimisation} -fsanitize=fuzzer,address,undefined
     -fno-sanitize-recover=all)
   target_link_options(${program} PRIVATE -fsanitize=fuzzer,address,undefined)

@@ -17,8 +17,7 @@ if(is_gcc AND CMAKE_BUILD_TYPE STREQUAL "Release" AND NOT is_sanitized AND NOT R
   set(optional "")
 endif()
 add_executable(redis_lock_trial ${optional} trial.cpp)
-set_target_properties(redis_lock_trial PROPERTIES
-  OUTPUT_NAME trial CXX_STANDARD 20 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF)
+set_target_properties(redis_lock_trial PROPERTIES OUTPUT_NAME trial)
 target_link_libraries(redis_lock_trial PRIVATE
   redis_lock::compiled_tls redis_lock_warnings redis_lock_test_support ${CMAKE_DL_LIBS})
 if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # clang 14 emits invalid assembly for coroutines

@@ -21,8 +21,7 @@ target_link_libraries(redis_lock_sql_connection PRIVATE PkgConfig::sql_clients r
 
 add_executable(redis_lock_databases_test EXCLUDE_FROM_ALL
   server_database.cpp transactions_test.cpp ../sql_recipes_test.cpp)
-set_target_properties(redis_lock_sql_connection redis_lock_databases_test PROPERTIES
-  CXX_STANDARD 17 CXX_STANDARD_REQUIRED ON CXX_EXTENSIONS OFF UNITY_BUILD ${REDIS_LOCK_TEST_UNITY})
+set_target_properties(redis_lock_sql_connection redis_lock_databases_test PROPERTIES UNITY_BUILD ${REDIS_LOCK_TEST_UNITY})
 target_link_libraries(redis_lock_databases_test PRIVATE ${REDIS_LOCK_TEST_LINK} redis_lock_sql_connection
   redis_lock_warnings redis_lock_test_support GTest::gmock GTest::gtest_main)
 target_compile_definitions(redis_lock_databases_test PRIVATE
