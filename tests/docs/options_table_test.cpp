@@ -99,11 +99,9 @@ std::string refusal_by_class(const std::string& column, const Options& options) 
   } else if (column == "QuorumLock") {
     const redis_lock::QuorumLock lock{
         {client, unconnected_client("b"), unconnected_client("c")}, "n", options};
-#ifdef __cpp_lib_jthread
   } else if (column == "Leader") {
     const redis_lock::Leader leader{client, "n", [](const std::stop_token&, std::uint64_t) {},
                                     options};
-#endif
   } else if (column == "Cache") {
     const auto create = [] { return "value"; };
     static_cast<void>(redis_lock::Cache{client, "c:"}.get_or_create("n", 1s, create, options));
@@ -130,9 +128,6 @@ TEST(OptionsTable, MatchesWhatTheClassesAccept) {
     ASSERT_EQ(row.size(), heading.size()) << row.front();
     ASSERT_EQ(options.count(row.front()), 1U) << row.front();
     for (std::size_t column = 1; column < row.size(); ++column) {
-#ifndef __cpp_lib_jthread
-      if (heading[column] == "Leader") continue;  // This standard library cannot have the class.
-#endif
       auto sample = options.at(row.front());
       if (heading[column] == "borrowed Lock" && row.front() != "auto_renewal on")
         sample.auto_renewal = false;

@@ -35,7 +35,6 @@ std::error_code take_turn(redis_lock::Lock& mutex) try {
   return error.code();
 }
 
-#ifdef __cpp_lib_jthread
 std::stop_token lost_token(redis_lock::Lock& mutex) { return mutex.lost_token(); }
 
 void lead_and_exit(const redis_lock::Client& client, const std::string& name, int status) {
@@ -43,13 +42,9 @@ void lead_and_exit(const redis_lock::Client& client, const std::string& name, in
                                   [status](std::stop_token, std::uint64_t) { std::exit(status); }};
   for (;;) std::this_thread::sleep_for(std::chrono::hours{1});
 }
-#endif
 
 }  // namespace
 
 extern "C" __attribute__((visibility("default"))) const SecondCopy second_copy{
-    lock,       lock_shared,   locked, run_script, take_turn,
-#ifdef __cpp_lib_jthread
-    lost_token, lead_and_exit,
-#endif
+    lock, lock_shared, locked, run_script, take_turn, lost_token, lead_and_exit,
 };

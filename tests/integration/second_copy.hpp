@@ -19,10 +19,8 @@ struct SecondCopy {
   /// Locks, extends and unlocks. Returns the code of the Error that the library catches, or an
   /// empty code.
   std::error_code (*take_turn)(redis_lock::Lock&);
-#ifdef __cpp_lib_jthread
   /// Returns the lost_token() of a held lock, which starts the threads of its Client.
   std::stop_token (*lost_token)(redis_lock::Lock&);
   /// Makes a Leader whose function calls exit() with `status`. Never returns.
   void (*lead_and_exit)(const redis_lock::Client&, const std::string& name, int status);
-#endif
 };

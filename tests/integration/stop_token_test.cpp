@@ -9,10 +9,6 @@
 #include "support/await_sleep.hpp"
 #include "support/quorum.hpp"
 
-#ifndef __cpp_lib_jthread
-#error "this test needs a standard library with std::jthread"
-#endif
-
 namespace redis_lock_test {
 namespace {
 

@@ -7,17 +7,12 @@
 #include <mutex>
 #include <optional>
 #include <ostream>
+#include <stop_token>
 #include <string>
 #include <system_error>
 #include <thread>
 #include <utility>
 #include <vector>
-#if __has_include(<version>)
-#include <version>
-#endif
-#ifdef __cpp_lib_jthread
-#include <stop_token>
-#endif
 
 #include <redis_lock/redis_lock.hpp>
 
@@ -77,11 +72,9 @@ class LockActor {
   [[nodiscard]] std::future<bool> start_acquire() {
     return later([](auto& lock) { return lock.lock(), true; });
   }
-#ifdef __cpp_lib_jthread
   [[nodiscard]] std::future<bool> start_acquire(std::stop_token token) {
     return later([token = std::move(token)](auto& lock) { return lock.lock(token); });
   }
-#endif
   [[nodiscard]] bool try_once() {
     return later([](auto& lock) { return lock.try_lock(); }).get();
   }

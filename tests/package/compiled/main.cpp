@@ -6,9 +6,7 @@ bool refuses(const char* uri);
 
 int main() {
   redis_lock::Lock lock{"redis://localhost", "a-name"};
-#ifdef __cpp_lib_jthread
   if (lock.lost_token().stop_requested()) return 2;
-#endif
   std::puts(lock.name().c_str());
   return refuses("gopher://localhost") && !refuses("redis://localhost") ? 0 : 1;
 }
