@@ -80,6 +80,26 @@ unpack_debian() {
   echo "$wanted" >"$root/.complete"
 }
 
+# unpack_compiler <folder> <package>...
+#
+# Unpacks a cross compiler of Debian 14 (forky) under <folder>/root. Its programs need a newer C library than this machine
+# may have, so their libraries are unpacked too, and patchelf makes the programs load those.
+unpack_compiler() {
+  local folder=$1 root libraries loader program
+  shift
+  unpack_debian "$folder" forky "$@" binutils-common libc6 libgcc-s1 libgmp10 libisl23 libjansson4 libmpc3 libmpfr6 \
+    libsframe3 libstdc++6 libzstd1 zlib1g || return
+  root=$(cd "$folder/root" && pwd)
+  [[ ! -e $root/.patched ]] || return 0
+  libraries=$root/usr/lib/$(g++ -print-multiarch)
+  loader=$(find "$libraries" -type f -name 'ld-linux*.so.*')
+  while read -r program; do
+    patchelf --print-interpreter "$program" &>/dev/null || continue  # a script or a library
+    patchelf --set-interpreter "$loader" --force-rpath --set-rpath "$libraries" "$program" || return
+  done < <(find "$root/usr" -type f -executable -not -path "$libraries/*")
+  touch "$root/.patched"
+}
+
 # unpack_debian_source <folder> <suite> <package>: unpacks its source into <folder>/source, unless it is there.
 unpack_debian_source() {
   local folder=$1 private_apt

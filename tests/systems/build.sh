@@ -85,6 +85,7 @@ for system in "$@"; do
       exit 64
       ;;
   esac
-  install_dependency hiredis build/systems/hiredis/source -D DISABLE_TESTS=ON
+  install_dependency hiredis build/systems/hiredis/source -D DISABLE_TESTS=ON \
+    -D CMAKE_POLICY_VERSION_MINIMUM=3.5  # hiredis asks for policies that CMake 4 no longer has
   if [[ $system == musl ]]; then build_tests; else build_examples; fi
 done

@@ -5,9 +5,8 @@ set -euo pipefail
 
 cd "$(dirname "$0")/../.."
 export WINEPREFIX=$PWD/build/mingw/wine WINEDEBUG=-all
-compiler=x86_64-w64-mingw32-g++-posix
 folder=$(mktemp -d)
-for_windows=(-D CMAKE_SYSTEM_NAME=Windows -D CMAKE_CXX_COMPILER="$compiler"
+for_windows=(--toolchain "$PWD/tests/windows/toolchain.cmake"
   -D CMAKE_PREFIX_PATH="$PWD/build/mingw/root;$folder/installed")
 
 port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
@@ -30,7 +29,7 @@ for build_type in "" Debug; do
   cmake -S "$folder" -B "$build" "${for_windows[@]}" ${build_type:+-D CMAKE_BUILD_TYPE=$build_type}
   cmake --build "$build"
   for runtime in libstdc++-6 libgcc_s_seh-1 libwinpthread-1; do
-    cp "$("$compiler" -print-file-name="$runtime.dll")" "$build"
+    cp "$(find build/mingw/compiler/root -name "$runtime.dll")" "$build"
   done
   tests/windows/wine.sh "$build/report.exe" | tee "$build/output"
   grep -q 'one process at a time gets here' "$build/output"

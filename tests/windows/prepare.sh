@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Builds hiredis 1.2 and GoogleTest for the CMake preset "windows" from Debian's source packages,
-# and installs them under build/mingw/root. Skips a library that is already installed.
+# Fetches the compiler of the CMake preset "windows". Then builds hiredis 1.2 and GoogleTest from
+# Debian's source packages, and installs them under build/mingw/root. Skips a library that is already
+# installed.
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."
@@ -12,14 +13,15 @@ build_for_windows() {
   local source=$2 build=build/mingw/$1
   shift 2
   [[ ! -e $build/installed ]] || return 0
-  cmake -G Ninja -S "$source" -B "$build" -D CMAKE_SYSTEM_NAME=Windows \
-    -D CMAKE_C_COMPILER=x86_64-w64-mingw32-gcc-posix -D CMAKE_CXX_COMPILER=x86_64-w64-mingw32-g++-posix \
+  cmake -G Ninja -S "$source" -B "$build" --toolchain "$PWD/tests/windows/toolchain.cmake" \
     -D BUILD_SHARED_LIBS=OFF "$@"
   cmake --build "$build"
   cmake --install "$build" --prefix "$root"
   touch "$build/installed"
 }
 
+tests/windows/fetch_mingw.sh
 unpack_debian_source build/mingw/hiredis-1.2 trixie hiredis
-build_for_windows hiredis build/mingw/hiredis-1.2/source -D DISABLE_TESTS=ON
+build_for_windows hiredis build/mingw/hiredis-1.2/source -D DISABLE_TESTS=ON \
+  -D CMAKE_POLICY_VERSION_MINIMUM=3.5  # hiredis asks for policies that CMake 4 no longer has
 build_for_windows googletest /usr/src/googletest
