@@ -3,8 +3,9 @@
 #   tests/run.sh                the stage quick: the tests of the library
 #   tests/run.sh all            all tests, as CI runs them: without the longer_stages below
 #   tests/run.sh asan valkey    only these stages
-# tests/README.md describes the stages. On Debian 12, the script first installs what is missing (as
-# root, or through sudo). The tests start their own servers, and do not use a running Redis service.
+# tests/README.md describes the stages. The script needs g++ 16 and CMake 4.4. On Debian 12, it first
+# installs whatever else is missing (as root, or through sudo). The tests start their own servers,
+# and do not use a running Redis service.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -20,8 +21,10 @@ source tests/support/unpack_debian.sh
 sql_client_packages=(libsqlite3-dev libpq-dev libmariadb-dev)
 # The packages that most stages need in addition to test_packages.
 tool_packages=(
-  clang libclang-rt-dev lld  # the other compiler, with its sanitizers and linker
-  libc++-dev libc++abi-dev  # the other standard library, whose std::scoped_lock is specialised, too
+  "${clang_packages[@]}"
+  libc++-22-dev libc++abi-22-dev  # the other standard library, whose std::scoped_lock is specialised, too
+  python3   # runs many tests and their tools
+  make      # for the tests of projects that use it, or CMake's default generator
   python3-redis  # for the tests that share locks with Python
   libasio-dev libboost-dev  # for the tests with event loops
   libboost-coroutine-dev  # for the tests with fibers
@@ -32,7 +35,7 @@ tool_packages=(
   libcli11-dev nlohmann-json3-dev  # for the program redis-lock
   doxygen   # builds the reference
   gdb       # finds the frames of a lock() that docs/internals/architecture.md lists
-  clang-format clang-tidy mypy flake8 shellcheck  # tests/lint.sh
+  clang-format-22 clang-tidy-22 mypy flake8 shellcheck  # tests/lint.sh
   bash-completion zsh fish mandoc  # the completions of redis-lock, and its manual page
   jq python3-yaml  # for the recipes of redis-lock
   systemd   # checks the units of the pages and examples
@@ -44,6 +47,7 @@ tool_packages=(
   valgrind  # counts instructions, and checks the use of memory
 )
 
+cmake/check_toolchain.sh g++
 if ! mkdir -p build 2>/dev/null || ! [[ -w build ]]; then
   echo "The tests are built in $PWD/build, which cannot be written to: copy the project to where it can" >&2
   exit 1
@@ -88,17 +92,10 @@ for stage in "${stages[@]}"; do
   if [[ " ${presets[*]-} " != *" $preset "* ]]; then presets+=("$preset"); fi
 done
 if [[ " ${presets[*]} " == *" windows "* ]]; then
-  needed_packages+=(g++-mingw-w64-x86-64-posix wine wine64 googletest)
+  needed_packages+=(patchelf wine wine64 googletest)
 fi
 if [[ " ${presets[*]} " == *" clang "* ]]; then
-  needed_packages+=(g++-mingw-w64-x86-64-posix)  # for the test systems.windows_compiles
-fi
-
-# The ThreadSanitizer of clang 14 and g++ 12 cannot map its memory if the kernel randomises
-# addresses heavily. So disable the randomisation if that is permitted.
-fixed_addresses=()
-if setarch "$(uname -m)" -R true 2>/dev/null; then
-  fixed_addresses=(setarch "$(uname -m)" -R)
+  needed_packages+=(patchelf)  # for the compiler of the test systems.windows_compiles
 fi
 
 build() {
@@ -114,7 +111,8 @@ build() {
     return
   fi
   case $preset in
-    clang | asan) tests/fetch_hiredis_1.sh || return ;;
+    clang) tests/fetch_hiredis_1.sh && tests/windows/fetch_mingw.sh || return ;;
+    asan) tests/fetch_hiredis_1.sh || return ;;
     asio) unpack_debian build/current_asio forky libasio-dev || return ;;
     windows) tests/windows/prepare.sh || return ;;
     systems)
@@ -127,7 +125,7 @@ build() {
   if [[ $preset == gcc && " ${stages[*]} " == *" databases "* ]]; then
     targets=(--target all redis_lock_databases_test)
   fi
-  "${fixed_addresses[@]}" cmake --build --preset "$preset" "${targets[@]}" || return
+  cmake --build --preset "$preset" "${targets[@]}" || return
   local with_hiredis_1
   case $preset in
     clang) with_hiredis_1=compile/odr ;;
@@ -164,16 +162,16 @@ fail() {
   broken+=("$*")
 }
 
-# Runs one stage, and adds its results to the totals. A script that prints no ctest summary counts
-# as one test.
+# Runs one stage, and adds its results to the totals. The stages valgrind and pairwise do not use
+# ctest, and count as one test each.
 run_stage() {
-  local stage=$1 log=build/$1-tests.log run status=0 more_passed more_failed more_in_parts
+  local stage=$1 log=build/$1-tests.log run status=0 more_passed more_failed
   local jobs=$waiting_jobs folder=build/$preset
   if [[ $stage == windows ]]; then jobs=$((jobs / 2)); fi  # one wine server handles all tests
   local options=("${in_parts[@]}" -j "$jobs")
   case $stage in
-    quick) run=(ctest --preset gcc -L '^quick$' "${options[@]}") ;;
-    databases) run=(ctest --preset gcc -C Databases -L '^databases$' -j "$jobs") ;;
+    quick) run=(run_ctest "$folder" --preset gcc -L '^quick$' "${options[@]}") ;;
+    databases) run=(run_ctest "$folder" --preset gcc -C Databases -L '^databases$' -j "$jobs") ;;
     valgrind) run=(tests/valgrind.sh) ;;
     valkey | slow) run=(tests/matrix.sh "$stage") ;;
     pairwise)
@@ -181,8 +179,8 @@ run_stage() {
       if ((${#stages[@]} > 1)); then run+=(--share 3); fi  # most pairs occur in many trials
       ;;
     windows) run=(tests/windows/run.sh "${options[@]}") ;;
-    systems) run=(tests/systems/run.sh -j "$jobs") folder=build/systems/musl/project ;;
-    *) run=("${fixed_addresses[@]}" ctest --preset "$stage" "${options[@]}") ;;
+    systems) run=(tests/systems/run.sh -j "$jobs") ;;
+    *) run=(run_ctest "$folder" --preset "$stage" "${options[@]}") ;;
   esac
   if [[ $stage == gcc && " ${stages[*]} " == *" valkey "* ]]; then
     # The stage valkey runs these programs, and the sanitizers run most of their tests on Redis.
@@ -193,17 +191,14 @@ run_stage() {
   if [[ $stage == databases ]]; then
     sed -n '/^Database server: /p' "$folder/Testing/Temporary/LastTest.log" | sort -u
   fi
-  if read -r more_passed more_failed < <(test_counts "$log"); then
-    # ctest counts a part of a program as one test: add the others that GoogleTest has counted in it.
-    more_in_parts=$(awk '/^\[  PASSED  \]/ { sum += $4 - 1 } END { print sum + 0 }' \
-      "$folder/Testing/Temporary/LastTest.log")
-    passed=$((passed + more_passed + more_in_parts))
+  if [[ $stage == valgrind || $stage == pairwise ]]; then
+    if ((status == 0)); then passed=$((passed + 1)); else fail "$stage"; fi
+  elif read -r more_passed more_failed < <(test_counts "$log"); then
+    passed=$((passed + more_passed))
     failed=$((failed + more_failed))
     ((status == 0)) || broken+=("$stage")
-  elif ((status == 0)); then
-    passed=$((passed + 1))
   else
-    fail "$stage"
+    fail "$stage (ctest has printed no summary)"
   fi
   times+=("$stage: tested in $SECONDS s")
 }
