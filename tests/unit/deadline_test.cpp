@@ -1,11 +1,11 @@
 #include <chrono>
-#include <condition_variable>
 #include <cstdint>
 #include <limits>
 #include <mutex>
 #include <optional>
 #include <ratio>
 #include <string>
+#include <thread>
 #include <utility>
 
 #include <gtest/gtest.h>
@@ -133,17 +133,38 @@ TEST(ToLibraryTime, OfTheLargestTimeIsNever) {
     EXPECT_EQ(time, nanoseconds::max());
 }
 
-TEST(Waitable, CanBeWaitedForAtTheExtremes) {
+TEST(WaitUntil, EndsImmediatelyForATimeInThePast) {
   std::mutex mutex;
-  std::condition_variable wake;
+  ConditionVariable wake;
   std::unique_lock guard{mutex};
   for (const auto past : {Time::min(), Time{}}) {  // UndefinedBehaviorSanitizer watches
-    EXPECT_EQ(wake.wait_until(guard, clamp_for_wait(past)), std::cv_status::timeout);
+    wait_until(wake, guard, past);
+    EXPECT_FALSE(wait_until(wake, guard, past, [] { return false; }));
+    EXPECT_TRUE(wait_until(wake, guard, past, [] { return true; }));
   }
-  EXPECT_GT(clamp_for_wait(never), Time::clock::now() + longest);
-  EXPECT_LT(clamp_for_wait(never), Time::max() - 50 * year) << "room to add the clock";
-  const auto soon = Time::clock::now() + 1h;
-  EXPECT_EQ(clamp_for_wait(soon), soon);
+}
+
+TEST(WaitUntil, SleepsUntilItIsNotifiedIfItsTimeIsFarAway) {
+  for (const auto time : {Time::clock::now() + longest, never - 1ns, never}) {
+    std::mutex mutex;
+    ConditionVariable wake;
+    bool is_done = false;
+    int checks = 0;
+    std::unique_lock guard{mutex};
+    std::thread notifier{[&] {
+      std::this_thread::sleep_for(20ms);
+      const std::lock_guard own{mutex};
+      is_done = true;
+      wake.notify_one();
+    }};
+    EXPECT_TRUE(wait_until(wake, guard, time, [&] {
+      ++checks;
+      return is_done;
+    }));
+    EXPECT_LT(checks, 10) << "a timeout that overflows ends each wait immediately";
+    guard.unlock();
+    notifier.join();
+  }
 }
 
 TEST(TimeUntil, IsRoundedUpToWholeMilliseconds) {

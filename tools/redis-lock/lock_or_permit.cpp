@@ -2,18 +2,17 @@
 
 #include <algorithm>
 #include <chrono>
-#include <condition_variable>
 #include <exception>
-#include <future>
 #include <mutex>
 #include <stdexcept>
-#include <stop_token>
 #include <thread>
 #include <utility>
 #include <vector>
 
 #include <redis_lock/detail/base/cancellation.hpp>
+#include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
+#include <redis_lock/detail/base/system_condition.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/client/renewer.hpp>
 #include <redis_lock/endpoint.hpp>
@@ -58,6 +57,31 @@ void start_thread(const Function& function) try {
                            redis_lock::detail::describe_refused_thread(error.code()));
 }
 
+/// Lets a thread signal that its work has finished, and another thread wait briefly for that.
+class Completion {
+ public:
+  void set() {
+    const std::lock_guard guard{mutex_};
+    is_set_ = true;
+    changed_.notify_all();
+  }
+  [[nodiscard]] bool is_set() {
+    const std::lock_guard guard{mutex_};
+    return is_set_;
+  }
+  /// Waits for set(), but for no longer than cleanup_timeout. Returns whether it has been called.
+  bool await_briefly() {
+    std::unique_lock guard{mutex_};
+    return wait_until(changed_, guard, redis_lock::detail::Clock::now() + cleanup_timeout,
+                      [this] { return is_set_; });
+  }
+
+ private:
+  std::mutex mutex_;
+  redis_lock::detail::ConditionVariable changed_;
+  bool is_set_ = false;
+};
+
 /// Gets the lock on a thread of its own, so that a signal can end the wait whatever Redis does.
 ///
 /// With --wait, this is a timed call of the library. So the result at the deadline is certain: the
@@ -73,23 +97,16 @@ class BackgroundWait {
     // process exits.
     start_thread([state = state_, lockable = std::move(lockable), &signals, tries_once, deadline] {
       state->attempt_with_retries(lockable, tries_once, deadline);
-      const std::lock_guard guard{state->mutex};
-      state->has_finished = true;
-      state->changed.notify_all();
+      state->finished.set();
       signals.wake_main();
     });
   }
 
-  [[nodiscard]] bool has_finished() const {
-    const std::lock_guard guard{state_->mutex};
-    return state_->has_finished;
-  }
+  [[nodiscard]] bool has_finished() const { return state_->finished.is_set(); }
   /// Cancels the wait, and waits briefly for it to end. Returns false if it has not ended yet.
   [[nodiscard]] bool stop() {
-    state_->stop.request_stop();
-    std::unique_lock guard{state_->mutex};
-    return state_->changed.wait_for(guard, cleanup_timeout,
-                                    [this] { return state_->has_finished; });
+    state_->cancellation.request();
+    return state_->finished.await_briefly();
   }
   /// Returns whether the finished wait has acquired the lock. Rethrows its exception if it failed.
   [[nodiscard]] bool acquired() const {
@@ -102,21 +119,18 @@ class BackgroundWait {
 
  private:
   struct State {
-    std::mutex mutex;
-    std::condition_variable_any changed;
-    std::stop_source stop;
-    bool has_finished = false, acquired = false, found_marker = false;
+    redis_lock::detail::Cancellation cancellation;
+    Completion finished;
+    bool acquired = false, found_marker = false;
     std::exception_ptr error;
 
     /// The body of the thread. Repeats attempt() during an outage, and stores the result or the
     /// error.
     void attempt_with_retries(const LockOrPermit& lockable, bool tries_once,
                               const std::optional<Clock::time_point>& deadline) {
-      redis_lock::detail::Cancellation cancellation;
-      const std::stop_callback on_stop{stop.get_token(), [&] { cancellation.request(); }};
       for (;;) {
         try {
-          attempt(lockable, tries_once ? milliseconds::zero() : time_left(deadline), cancellation);
+          attempt(lockable, tries_once ? milliseconds::zero() : time_left(deadline));
           error = nullptr;
           return;
         } catch (const Error& failure) {
@@ -126,17 +140,15 @@ class BackgroundWait {
           error = std::current_exception();
           return;
         }
-        std::unique_lock guard{mutex};
         constexpr milliseconds pause{500};
-        const auto until = std::min(*deadline, Clock::now() + pause);
-        (void)changed.wait_until(guard, stop.get_token(), until, [] { return false; });
-        if (stop.stop_requested() || Clock::now() >= *deadline) return;
+        cancellation.sleep_until(redis_lock::detail::Clock::now() +
+                                 std::min(pause, time_left(deadline)));
+        if (cancellation.requested() || Clock::now() >= *deadline) return;
       }
     }
 
     /// Waits for at most `limit`. If that is zero, tries once, and reconnects for retry_for.
-    void attempt(const LockOrPermit& lockable, milliseconds limit,
-                 redis_lock::detail::Cancellation& cancellation) {
+    void attempt(const LockOrPermit& lockable, milliseconds limit) {
       if (lockable.once) {
         const auto whose = lockable.once->await_turn(limit, &cancellation);
         acquired = whose == Once::Turn::must_run;
@@ -291,12 +303,12 @@ std::optional<Error> unlock(const LockOrPermit& lockable, const RunOptions& run,
 }
 
 void abandon_wait(LockOrPermit lockable) {
-  const auto left = std::make_shared<std::promise<void>>();
+  const auto left = std::make_shared<Completion>();
   start_thread([left, lockable = std::make_shared<LockOrPermit>(std::move(lockable))] {
     *lockable = {};
-    left->set_value();
+    left->set();
   });
-  (void)left->get_future().wait_for(cleanup_timeout);
+  left->await_briefly();
 }
 
 std::optional<ExitResult> acquire(const LockOrPermit& lockable, const Target& target,

@@ -1,7 +1,6 @@
 #include "worker.hpp"
 
 #include <atomic>
-#include <condition_variable>
 #include <deque>
 #include <functional>
 #include <future>
@@ -14,6 +13,7 @@
 #include <type_traits>
 #include <utility>
 
+#include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/lock.hpp>
 #include <redis_lock/once.hpp>
 #include <redis_lock/quorum.hpp>
@@ -73,9 +73,9 @@ std::string outcome_of(const std::system_error& error) {
 thread_local std::string unlock_outcome;
 
 void sleep_unless_stopped(milliseconds time, const std::stop_token& stop) {
-  std::mutex mutex;
-  std::unique_lock guard{mutex};
-  std::condition_variable_any{}.wait_for(guard, stop, time, [] { return false; });
+  redis_lock::detail::Cancellation cancellation;
+  const std::stop_callback on_stop{stop, [&] { cancellation.request(); }};
+  cancellation.sleep_until(redis_lock::detail::Clock::now() + time);
 }
 
 /// A stop source that is stopped after a time limit, or when it is destroyed.

@@ -3,7 +3,6 @@
 // The interfaces between a lock object, its asynchronous waits, and their receivers.
 
 #include <atomic>
-#include <condition_variable>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -12,6 +11,7 @@
 
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/base/system_condition.hpp>
 #include <redis_lock/error.hpp>
 
 namespace redis_lock::detail {
@@ -97,7 +97,7 @@ class WaitList : Pinned {
   }
 
   std::mutex mutex_;
-  std::condition_variable member_removed_;
+  ConditionVariable member_removed_;
   std::atomic<bool> has_ended_{false};                      // written with mutex_ held
   bool is_suspended_ = false;                               // guarded by mutex_
   std::map<const Member*, std::weak_ptr<Member>> members_;  // guarded by mutex_

@@ -6,11 +6,11 @@
 #include <algorithm>
 #include <atomic>
 #include <chrono>
-#include <condition_variable>
 #include <functional>
 #include <mutex>
 
 #include <redis_lock/detail/base/system.hpp>
+#include <redis_lock/detail/base/system_condition.hpp>
 
 namespace redis_lock::detail {
 
@@ -113,18 +113,24 @@ class Grace {
   Time end_{};  // the end of the latest extra time
 };
 
-/// Clamps `time` to a range that is safe for std::condition_variable::wait_until(). That function
-/// converts between clocks, which would overflow for Time::min() and Time::max().
-[[nodiscard]] inline Time clamp_for_wait(Time time) {
-  return std::clamp(time, Time{}, Time{2 * longest});
-}
-
 /// Waits on `wake` until it is notified, or until `time`, which may be `never`. May wake
-/// spuriously.
-inline void wait_until(std::condition_variable& wake, std::unique_lock<std::mutex>& guard,
-                       Time time) {
+/// spuriously. Every timed wait on a condition variable goes through this function.
+inline void wait_until(ConditionVariable& wake, std::unique_lock<std::mutex>& guard, Time time) {
   if (time == never) return wake.wait(guard);
-  wake.wait_until(guard, clamp_for_wait(time));
+  const auto now = Clock::now();
+  constexpr std::chrono::days longest_wait{1};  // a time_t may have 32 bits
+  wake.wait_at_most(guard, std::clamp(time, now, now + longest_wait) - now);
+}
+/// Waits on `wake` until `is_done()` returns true, or until `time`. Returns the last result of
+/// `is_done()`.
+template <class Predicate>
+bool wait_until(ConditionVariable& wake, std::unique_lock<std::mutex>& guard, Time time,
+                const Predicate& is_done) {
+  while (!is_done()) {
+    if (Clock::now() >= time) return false;
+    wait_until(wake, guard, time);
+  }
+  return true;
 }
 
 /// Converts `deadline` from any clock to the library's clock, using the current offset between the

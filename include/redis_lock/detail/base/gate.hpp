@@ -3,7 +3,6 @@
 // The queue in which the threads of one process wait for a lock object.
 
 #include <atomic>
-#include <condition_variable>
 #include <cstddef>
 #include <list>
 #include <mutex>
@@ -13,6 +12,7 @@
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/base/system_condition.hpp>
 
 namespace redis_lock::detail {
 
@@ -142,7 +142,7 @@ class Gate {
   /// A thread that is blocked at the gate, and sleeps on the condition variable `changed`.
   struct WaitingThread final : Waiter {
     void wake() noexcept override { changed.notify_one(); }
-    std::condition_variable changed;
+    ConditionVariable changed;
   };
 
   // The functions below require mutex_ to be held, except wake_front(), which locks it.

@@ -5,7 +5,6 @@
 
 #include <algorithm>
 #include <chrono>
-#include <condition_variable>
 #include <cstdint>
 #include <exception>
 #include <memory>
@@ -23,6 +22,7 @@
 #include <redis_lock/detail/base/loop.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
+#include <redis_lock/detail/base/system_condition.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/base/thread_pool.hpp>
 #include <redis_lock/detail/client/client_locking.hpp>
@@ -618,7 +618,7 @@ class AsyncAcquisition final : public Loop::Job,
 
   std::mutex mutex_;  // guards all below
   /// Notified when delivering_thread_ or is_callback_imminent_ is reset.
-  std::condition_variable delivery_changed_;
+  ConditionVariable delivery_changed_;
   Phase phase_ = Phase::idle;
   std::optional<LockAttachment> attachment_;  // nothing in the phases `ended` and `taken`
   std::shared_ptr<WaitReceiver> receiver_;    // null once it has taken the outcome

@@ -3,7 +3,6 @@
 // How the callers of one process share a Cache value that is missing in Redis.
 
 #include <algorithm>
-#include <condition_variable>
 #include <cstddef>
 #include <cstdint>
 #include <map>
@@ -15,6 +14,7 @@
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/gate.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/base/system_condition.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/lock/queue_outage.hpp>
 
@@ -103,7 +103,7 @@ class SharedValue : Pinned {
       for (const auto& [arrival_number, other] : entry.computing)
         give_up_at = std::max(give_up_at, awaits_until(arrival_number, other));
       if (Time::clock::now() >= give_up_at) break;
-      entry.computation_ended.wait_until(guard, clamp_for_wait(give_up_at));
+      wait_until(entry.computation_ended, guard, give_up_at);
     }
     const auto began_at = Time::clock::now();
     entry.computing.emplace(arrival_number_, Computation{max_wait_, began_at});
@@ -143,7 +143,7 @@ class SharedValue : Pinned {
     std::uint64_t arrival_count = 0;                 // the number of callers that have ever joined
     std::map<std::uint64_t, Computation> computing;  // by the arrival number of the caller
     Result latest_computed;
-    std::condition_variable computation_ended;
+    ConditionVariable computation_ended;
   };
   struct Table {
     std::mutex mutex;
