@@ -46,3 +46,6 @@ extern "C" FILE* fopen64(const char* path, const char* mode) {
   delay_if_slow(std::strrchr(path, '/') + 1);
   return nullptr;
 }
+
+// The streams of libstdc++ call fopen() or fopen64(), depending on how that library was built.
+extern "C" FILE* fopen(const char* path, const char* mode) { return fopen64(path, mode); }
