@@ -1,8 +1,10 @@
 #pragma once
 
 #include <algorithm>
+#include <cstddef>
 #include <memory>
 #include <utility>
+#include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
@@ -19,8 +21,12 @@
 
 namespace redis_lock::detail {
 
-/// Renews a batch of leases on one server, in one write. If Redis refuses some of them with a
-/// transient error, a retry sends only the extensions that have no result yet.
+/// Renews a batch of leases on one server, in one write.
+///
+/// Each result counts as soon as its reply arrives, and a retry sends only the renewals that have
+/// no result yet. After an outage, the overdue renewals of a fleet can keep a server busy for longer
+/// than a timeout. If each batch were then repeated in full, none would finish before its leases
+/// end.
 class ServerRenewal final : public RenewalJob, private BatchDriver {
  public:
   /// Prepares to renew the leases in `batch`, and sends nothing until advance(). `until` is the
@@ -50,33 +56,15 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   /// otherwise returns it to the pool.
   void cancel() noexcept override { operation_.stop_and_give_back(); }
 
-  /// Stores each reply as the `latest_renewal` of its lease, and returns the step `done`. If any
-  /// reply is a transient error or MISCONF, throws its Failure instead, so that those leases can be
-  /// retried.
-  [[nodiscard]] Step on_replies(Connection&, const Replies& replies) override {
-    const Reply* refusal = nullptr;
-    auto reply = replies.begin();
-    for (const auto& lease : leases) {
-      if (lease->latest_renewal.result) continue;
-      lease->latest_renewal = renewal_of(*reply);
-      // A key without expiry, for example after a PERSIST, outlasts the requested lease too.
-      const auto& result = lease->latest_renewal.result;
-      if (lease->renewal_purpose != RenewalPurpose::check) {
-        if (result && !is_lost(*result)) lease->confirm_extension();
-      }
-      if (is_transient_error(*reply) || is_about_failed_save(*reply)) refusal = &*reply;
-      ++reply;
-    }
-    if (refusal) throw failure_of(*refusal);  // there may have been a failover
-    return {Step::Action::done};
-  }
-
   /// Builds a renewal for each lease that has no result yet, and returns the step `exchange`.
   [[nodiscard]] Step begin(Connection&) override {
+    sent_.clear();
+    for (const auto& lease : leases) {
+      if (!lease->latest_renewal.result) sent_.push_back(lease.get());
+    }
     commands_.clear();
     const auto now = Time::clock::now();
-    for (const auto& lease : leases) {
-      if (lease->latest_renewal.result) continue;
+    for (auto* const lease : sent_) {
       if (lease->renewal_purpose == RenewalPurpose::check) {
         add_call(commands_, holder_check_call(*lease->keys, lease->id));
         continue;
@@ -89,14 +77,39 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
     }
     return {Step::Action::exchange};
   }
-  /// Returns the outcome of a renewal, given the reply to its extend script.
-  [[nodiscard]] static Renewal renewal_of(const Reply& reply) {
-    if (reply.kind == Reply::Kind::integer) return {script_result_of(reply)};
-    if (reply.is_error()) return {{}, failure_of(reply)};
-    return {{}, Failure{errc::protocol_error, "unexpected reply to the extend script"}};
+
+  /// Stores a script's result as the `latest_renewal` of its lease, and extends that lease if the
+  /// result allows it. Leaves any other reply to on_replies(), because a resend may replace it.
+  void on_reply(std::size_t index, const Reply& reply) override {
+    if (reply.kind != Reply::Kind::integer) return;
+    auto& lease = *sent_[index];
+    const auto result = script_result_of(reply);
+    lease.latest_renewal = {result};
+    // A key without expiry, for example after a PERSIST, outlasts the requested lease too.
+    if (lease.renewal_purpose != RenewalPurpose::check && !is_lost(result))
+      lease.confirm_extension();
+  }
+
+  /// Stores the failure of each renewal that has no result, and returns the step `done`. If any
+  /// reply is a transient error or MISCONF, throws its Failure instead, so that those leases can be
+  /// retried.
+  [[nodiscard]] Step on_replies(Connection&, const Replies& replies) override {
+    const Reply* refusal = nullptr;
+    for (std::size_t i = 0; i < sent_.size(); ++i) {
+      auto& renewal = sent_[i]->latest_renewal;
+      if (renewal.result) continue;
+      const auto& reply = replies[i];
+      renewal.failure =
+          reply.is_error() ? failure_of(reply)
+                           : Failure{errc::protocol_error, "unexpected reply to the extend script"};
+      if (is_transient_error(reply) || is_about_failed_save(reply)) refusal = &reply;
+    }
+    if (refusal) throw failure_of(*refusal);  // there may have been a failover
+    return {Step::Action::done};
   }
 
   const std::weak_ptr<const void> client_;
+  std::vector<Lease*> sent_;  // the leases of the current attempt, in the order of their commands
   AsyncOperation<BatchDriver&> operation_;
 };
 

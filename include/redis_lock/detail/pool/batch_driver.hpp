@@ -1,5 +1,6 @@
 #pragma once
 
+#include <cstddef>
 #include <optional>
 
 #include <redis_lock/detail/base/deadline.hpp>
@@ -24,6 +25,9 @@ class BatchDriver : Pinned {
   /// Starts an attempt: builds the commands for a connection on which this driver has not sent any
   /// yet, and returns the first step.
   [[nodiscard]] virtual Step begin(Connection& connection) = 0;
+  /// Sees the reply to the command at this index as soon as it arrives, even if the attempt fails
+  /// later. A command that is resent after NOSCRIPT or ASK gets a second reply.
+  virtual void on_reply(std::size_t /*index*/, const Reply& /*reply*/) {}
   /// Handles the replies to commands(), and returns the next step. Throws Failure to fail the
   /// attempt.
   [[nodiscard]] virtual Step on_replies(Connection& connection, const Replies& replies) = 0;
