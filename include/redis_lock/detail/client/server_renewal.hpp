@@ -57,23 +57,23 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   void cancel() noexcept override { operation_.stop_and_give_back(); }
 
   /// Builds a renewal for each lease that has no result yet, and returns the step `exchange`.
-  [[nodiscard]] Step begin(Connection&) override {
+  [[nodiscard]] Step begin(Connection& connection) override {
     sent_.clear();
     for (const auto& lease : leases) {
       if (!lease->latest_renewal.result) sent_.push_back(lease.get());
     }
-    commands_.clear();
+    begin_batch(connection, sent_.size());
     const auto now = Time::clock::now();
     for (auto* const lease : sent_) {
       if (lease->renewal_purpose == RenewalPurpose::check) {
-        add_call(commands_, holder_check_call(*lease->keys, lease->id));
+        add_to_batch(holder_check_call(*lease->keys, lease->id));
         continue;
       }
       // After a failover, this restores a long extend() that the new master may have missed.
       const auto duration = std::max(lease->requested_duration, lease->end.remaining_lease(now));
       lease->end.on_renewal_sent(now, duration);
       const auto expire = std::to_string(duration.count());
-      add_call(commands_, extend_call(*lease->keys, lease->id, expire, Extension::renewal));
+      add_to_batch(extend_call(*lease->keys, lease->id, expire, Extension::renewal));
     }
     return {Step::Action::exchange};
   }

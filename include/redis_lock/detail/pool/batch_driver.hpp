@@ -1,12 +1,15 @@
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <optional>
+#include <vector>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/net/connection.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/scripts.hpp>
 #include <redis_lock/detail/protocol/step.hpp>
 
 namespace redis_lock::detail {
@@ -39,7 +42,27 @@ class BatchDriver : Pinned {
  protected:
   ~BatchDriver() = default;
 
+  /// Removes all commands, before add_to_batch() adds those for `lock_count` locks on `connection`.
+  void begin_batch(const Connection& connection, std::size_t lock_count) noexcept {
+    commands_.clear();
+    scripts_sent_as_text_.clear();
+    sends_script_texts_ = lock_count > 1 && !connection.has_served_an_operation();
+  }
+  /// Appends `call` to the commands. On a new connection, the first call of each script is sent as
+  /// text, because a restart empties the server's script cache. NOSCRIPT is repaired only after the
+  /// last reply of the batch, which an overloaded server may never give in time.
+  void add_to_batch(const ScriptCall& call) {
+    if (!sends_script_texts_ || std::ranges::contains(scripts_sent_as_text_, call.script))
+      return add_call(commands_, call);
+    scripts_sent_as_text_.push_back(call.script);
+    add_call(commands_, call, SendScript::as_text);
+  }
+
   Commands commands_;
+
+ private:
+  bool sends_script_texts_ = false;  // whether the batch sends the first call of a script as text
+  std::vector<const Script*> scripts_sent_as_text_;
 };
 
 }  // namespace redis_lock::detail
