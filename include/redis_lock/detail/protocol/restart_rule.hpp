@@ -74,7 +74,7 @@ class RestartRule {
     const bool has_key_of_readers =
         replies.size() > readers_index && replies[readers_index].integer > 0;
     const bool is_erased = may_have_restarted(replies[server_index], now) &&
-                           info_field(replies[persistence_index], "aof_enabled") == "0" &&
+                           shows_no_aof(replies[persistence_index]) &&
                            shows_no_holder_or_signal(probe) && !has_key_of_readers;
     return is_erased ? time_until(wait_until_.value_or(now), now) : milliseconds::zero();
   }
@@ -90,6 +90,12 @@ class RestartRule {
     constexpr int never_restarted = std::numeric_limits<int>::max();
     const int uptime = leading_number(info_field(info, "uptime_in_seconds"), never_restarted);
     return std::chrono::seconds{uptime} < now - found_held_at_ + std::chrono::seconds{1};
+  }
+
+  /// Returns whether the server has replied to INFO without claiming an AOF. Dragonfly, Garnet and
+  /// Kvrocks have no such field.
+  [[nodiscard]] static bool shows_no_aof(const Reply& info) {
+    return !info.is_error() && info_field(info, "aof_enabled") != "1";
   }
 
   [[nodiscard]] static bool shows_no_holder_or_signal(const Reply& probe) {
