@@ -74,6 +74,10 @@ TEST_F(OnceCommand, PeriodIsShortenedIfTheClockIsPutForward) {
                            {spring, "121m", 61min},
                            {spring, "2h", 2h},
                            {"STD0DST-0:30," + soon + ',' + later, "24h", 23h + 30min},
+                           // cron starts a job whose time was skipped just after the change.
+                           {"STD0DST," + rule(-1min) + ',' + later, "24h", 23h},
+                           {"STD0DST," + rule(-90min) + ',' + later, "24h", 24h},
+                           {"STD1DST0," + later + ',' + rule(-1min), "24h", 24h},
                            {"STD0DST," + rule(25h) + ',' + later, "24h", 24h},
                            {"STD1DST," + later + ',' + soon, "24h", 24h}}) {
     time_zone = each.zone;
