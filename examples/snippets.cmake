@@ -3,12 +3,11 @@
 #
 # A snippet with a main() is a program. Any other snippet becomes the body of a function, which has
 # a Client named `client` and may call the functions declared below. These snippets share one file,
-# because most of the compile time goes into the headers. Snippets that begin with "// C++20" share
-# a second file. Compiler errors point to the line in the document. Snippets that use Asio are left
-# out if Asio is missing.
+# because most of the compile time goes into the headers. Compiler errors point to the line in the
+# document. Snippets that use Asio are left out if Asio is missing.
 #
 # Snippets with a guarded write name keys of their own, so they are also run, in a namespace like the
-# examples. They form a third file, in C++17. They must use `client`, and none of the functions below.
+# examples. They form a second file. They must use `client`, and none of the functions below.
 
 file(GLOB documents CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/README.md
   ${PROJECT_SOURCE_DIR}/docs/*.md ${PROJECT_SOURCE_DIR}/docs/internals/*.md)
@@ -16,7 +15,7 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${documents})
 
 set(fence "```")
 set(includes "")
-foreach(group IN ITEMS 17 20 with_keys)
+foreach(group IN ITEMS without_keys with_keys)
   set(functions_${group} "")
   set(uses_${group} "")
 endforeach()
@@ -56,11 +55,9 @@ foreach(document IN LISTS documents)
       string(REPLACE ";" "" own_includes "${own_includes}")
       string(APPEND includes "${own_includes}")
       string(REGEX REPLACE "#include [^\n]*\n" "\n" snippet "${snippet}")
-      set(group 17)
+      set(group without_keys)
       if(snippet MATCHES "guarded_(eval|once|set)\\(")
         set(group with_keys)
-      elseif(snippet MATCHES "^// C\\+\\+20")
-        set(group 20)
       endif()
       string(APPEND functions_${group}
         "static void snippet_${count}([[maybe_unused]] const redis_lock::Client& client) {{\n"
@@ -77,7 +74,7 @@ if(uses_with_keys STREQUAL "")
   message(FATAL_ERROR "no C++ snippet with a guarded write was found")
 endif()
 
-foreach(group IN ITEMS 17 20 with_keys)
+foreach(group IN ITEMS without_keys with_keys)
   set(fragments ${CMAKE_CURRENT_BINARY_DIR}/snippets_${group}.cpp)
   file(CONFIGURE OUTPUT ${fragments} CONTENT "#include <chrono>
 #include <cstdint>
@@ -107,8 +104,7 @@ ${uses_${group}}}
 " @ONLY)
 
   add_library(redis_lock_snippets_${group} OBJECT ${fragments})
-  string(REPLACE with_keys 17 standard ${group})
-  set_target_properties(redis_lock_snippets_${group} PROPERTIES CXX_STANDARD ${standard} CXX_EXTENSIONS OFF)
+  set_target_properties(redis_lock_snippets_${group} PROPERTIES CXX_EXTENSIONS OFF)
   target_link_libraries(redis_lock_snippets_${group} PRIVATE ${redis_lock_compiled})
   if(TARGET redis_lock_warnings)
     target_link_libraries(redis_lock_snippets_${group} PRIVATE redis_lock_warnings)
@@ -116,14 +112,14 @@ ${uses_${group}}}
   # A snippet may declare its own client, leave variables unused, and end with the lock held.
   set_source_files_properties(${fragments} PROPERTIES COMPILE_OPTIONS "-Wno-shadow;-Wno-unused-variable;-Wno-thread-safety-analysis")
 endforeach()
-target_sources(redis_lock_snippets_17 PRIVATE ${programs})
-target_compile_definitions(redis_lock_snippets_20 PRIVATE ${asio_coroutines})
+target_sources(redis_lock_snippets_without_keys PRIVATE ${programs})
+target_compile_definitions(redis_lock_snippets_without_keys PRIVATE ${asio_coroutines})
 
 file(CONFIGURE OUTPUT run_snippets.cpp CONTENT "#include <redis_lock/client.hpp>
 void snippets_with_keys(const redis_lock::Client& client);
 int main() { snippets_with_keys(redis_lock::Endpoint::from_env()); }
 ")
 add_executable(redis_lock_example_snippets ${CMAKE_CURRENT_BINARY_DIR}/run_snippets.cpp)
-set_target_properties(redis_lock_example_snippets PROPERTIES CXX_STANDARD 17 CXX_EXTENSIONS OFF)
+set_target_properties(redis_lock_example_snippets PROPERTIES CXX_EXTENSIONS OFF)
 target_link_libraries(redis_lock_example_snippets PRIVATE redis_lock_snippets_with_keys ${redis_lock_compiled})
 redis_lock_example_test(snippets redis_lock_example_snippets)

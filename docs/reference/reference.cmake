@@ -4,7 +4,7 @@
 
 find_package(Doxygen QUIET)
 find_package(Python3 QUIET COMPONENTS Interpreter)
-if(NOT DOXYGEN_FOUND OR NOT Python3_FOUND)
+if(NOT Doxygen_FOUND OR NOT Python3_FOUND)
   message(STATUS "The reference is not built: it needs Doxygen and Python (Debian: doxygen python3)")
   return()
 endif()
@@ -25,12 +25,11 @@ set(DOXYGEN_SORT_MEMBER_DOCS NO)  # a header reads from top to bottom
 set(DOXYGEN_BUILTIN_STL_SUPPORT YES)
 set(DOXYGEN_JAVADOC_AUTOBRIEF YES)
 set(DOXYGEN_EXCLUDE_SYMBOLS redis_lock::detail redis_lock::detail::* detail::*)
-# What is there for some compilers or standards only is shown; annotations of functions are not.
+# The annotations of functions are not shown.
 set(DOXYGEN_MACRO_EXPANSION YES)
 set(DOXYGEN_EXPAND_ONLY_PREDEF YES)
 set(DOXYGEN_PREDEFINED
-  __cplusplus=202002L
-  __cpp_lib_jthread=1
+  __cplusplus=202302L
   "REDIS_LOCK_CAPABILITY(name)="
   REDIS_LOCK_ACQUIRE=
   REDIS_LOCK_TRY_ACQUIRE=
