@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # examples/quickstart.sh runs on a machine that has c++ but not g++, valkey-server but not
-# redis-server, and neither pkg-config nor apt-get. A stand-in for cmake replaces the build.
+# redis-server, and neither pkg-config nor apt-get. Stand-ins replace the check of the toolchain, and the build.
 #   quickstart_test.sh <folder of the project>
 set -euo pipefail
 source "$(dirname "$0")/checks.sh"
@@ -9,9 +9,11 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/tools" "$work/build/quickstart/examples"
 cp -R "$1/examples" "$work"
+mkdir "$work/cmake"
+ln -s "$(type -P true)" "$work/cmake/check_toolchain.sh"
 
 for tool in cat dirname mkdir mktemp rm sleep; do ln -s "$(type -P "$tool")" "$work/tools/$tool"; done
-for tool in c++ make; do ln -s "$(type -P true)" "$work/tools/$tool"; done
+for tool in ar c++ make; do ln -s "$(type -P true)" "$work/tools/$tool"; done
 ln -s "$(type -P redis-server)" "$work/tools/valkey-server"
 printf '#!/bin/sh\ntest -e "$CMAKE_PREFIX_PATH/include/hiredis/hiredis.h"\n' >"$work/tools/cmake"
 printf '#!/bin/sh\ntest -S "${REDIS_URL#unix://}" && echo has a server\n' >"$work/build/quickstart/examples/quickstart"
@@ -37,7 +39,14 @@ printf '#!/bin/sh\necho "$*" >>"%s"\n' "$work/installed" >"$work/tools/apt-get"
 printf '#!/bin/sh\n' | tee "$work/tools/cmake" >"$work/build/quickstart/examples/quickstart"
 chmod +x "$work/tools/id" "$work/tools/apt-get"
 ln -s "$(type -P env)" "$work/tools/env"
+mkdir -p "$work/usr/include"
+touch "$work/usr/include/stdio.h"
 env -i PATH="$work/tools" REDIS_URL=redis://redis.example "$work/examples/quickstart.sh"
 [[ ! -e $work/installed ]] || fail "installs packages for a URI without TLS: $(<"$work/installed")"
 env -i PATH="$work/tools" REDIS_URL=rediss://redis.example "$work/examples/quickstart.sh"
 expect_words "$(<"$work/installed")" "libssl-dev"
+
+# A toolchain that does not come from Debian brings none of the packages that Debian's would.
+rm "$work/installed" "$work/usr/include/stdio.h" "$work"/tools/{ar,make}
+env -i PATH="$work/tools" REDIS_URL=redis://redis.example "$work/examples/quickstart.sh"
+expect_words "$(<"$work/installed")" "--no-install-recommends libc6-dev binutils ninja-build"

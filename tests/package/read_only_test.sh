@@ -20,6 +20,8 @@ as_user() {
 
 mkdir -p "$project" "$work/tools" "$work/home"
 cp -R "$1/examples" "$1/tests" "$project"
+mkdir "$project/cmake"
+cp "$(type -P true)" "$project/cmake/check_toolchain.sh"  # it would refuse the stand-in
 # cmake -S … -B <build> …, and cmake --build <build> …
 cat >"$work/tools/cmake" <<'END'
 #!/bin/sh
