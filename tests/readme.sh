@@ -6,6 +6,8 @@
 # The release is a code name, such as trixie (Debian 13). The default is bookworm (Debian 12).
 # Then it installs the command as docs/install.md says. Finally it replaces all that by the packages of
 # cmake/packaging/README.md, and runs the program and the command again.
+# The system borrows this machine's g++ and CMake, because Debian's are too old. At the end, a second system that has
+# neither installs the command's package, and runs a job.
 # As root. It tests what is committed. The system is made by debootstrap from the mirror that this machine's apt uses.
 set -euo pipefail
 
@@ -18,6 +20,7 @@ system=$systems/current
 # The system is in memory, and its processes, mounts and network are in namespaces of their own. So nothing outlives
 # this script, however it ends, and redis://localhost is the server of that system, not one of this machine.
 if [[ ${1-} != --unshared ]]; then
+  cmake/check_toolchain.sh g++
   install_missing debootstrap iproute2 git openssl redis-server
   mkdir -p "$systems"
   exec 9</proc/self/ns/net
@@ -78,14 +81,42 @@ paste_block() {
 # Checks that the last command has run the README's program.
 expect_report() { tail -n 1 "$system/tmp/said" | grep -qx "one process at a time gets here"; }
 
+# Mounts the folders of this machine's g++ and CMake into the system, read-only and at the same paths. Puts their
+# programs into its PATH, and the compiler's libraries into the path of its dynamic linker.
+lend_toolchain() {
+  local libgcc cmake prefix name program
+  libgcc=$(realpath "$(g++ -print-libgcc-file-name)")
+  cmake=$(realpath "$(type -P cmake)")
+  for prefix in "${libgcc%/lib*/gcc/*}" "${cmake%/bin/cmake}"; do
+    if [[ $prefix == /usr || $prefix == /usr/local ]]; then
+      echo "The toolchain in $prefix cannot be lent: g++ and CMake must be installed in folders of their own" >&2
+      exit 1
+    fi
+    mkdir -p "$system$prefix"
+    mount --bind -o ro "$prefix" "$system$prefix"
+    mounts+=("$system$prefix")
+  done
+  for name in g++ c++ gcc cc cmake cpack ctest; do
+    program=$(realpath "$(type -P $name)")
+    if [[ -e $system$program ]]; then
+      ln -s "$program" "$system/usr/local/bin/$name"
+    elif [[ $program != /usr/bin/* ]]; then
+      cp "$program" "$system/usr/local/bin/$name"  # a script that calls the lent program
+    fi
+  done
+  dirname "$(realpath "$(g++ -print-file-name=libstdc++.so)")" >"$system/etc/ld.so.conf.d/00-toolchain.conf"
+  chroot "$system" ldconfig
+}
+
 # Replaces the system by a bare one with a checkout.
 start_afresh() {
   if [[ -e $system ]]; then
-    umount "$system/proc"
+    umount --lazy "${mounts[@]}"  # a server that the system has started may still use them
     rm -r "$system"
   fi
   cp -a "$systems/bare" "$system"
   mount -t proc proc "$system/proc"
+  mounts=("$system/proc")
   git clone -q . "$system/root/redis_lock"
   echo PWD=/root/redis_lock >"$system/tmp/variables"
 }
@@ -113,6 +144,7 @@ folder=build make_system "$release" "$systems/bare" "${online[@]}"  # apt uses t
 
 times=()
 start_afresh
+lend_toolchain
 start_managed_redis
 block README.md cpp 2 | sed 's|"redis://localhost"|redis_lock::Endpoint::from_env()|' >"$system/root/redis_lock/report.cpp"
 paste_block docs/tls.md 1
@@ -124,6 +156,7 @@ print_times
 
 times=()
 start_afresh
+lend_toolchain
 paste_block README.md 2  # first, because the demo has no network here to install its packages
 paste_block README.md 1
 mkdir "$system/root/report"
@@ -148,5 +181,13 @@ expect_report
 paste_block README.md 4
 expect_report
 paste "redis-lock run --uri redis://127.0.0.1 nightly-report -- echo 'run by redis-lock'"
+
+# A host that only runs jobs has Debian's own libstdc++. The server is still that of the previous system.
+cp "$system"/root/redis_lock/build/package/redis-lock_*.deb "$systems"
+start_afresh
+cp "$systems"/redis-lock_*.deb "$system/tmp"
+paste "apt-get update && apt-get install -y /tmp/redis-lock_*.deb"
+paste "redis-lock run --uri redis://127.0.0.1 nightly-report -- echo 'run without the toolchain'"
+grep -qx "run without the toolchain" "$system/tmp/said"
 
 print_times
