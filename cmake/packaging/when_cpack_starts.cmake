@@ -1,6 +1,6 @@
 # Run by cpack for each generator. Leaves out the package of the redis-lock command if the command
 # was not built. Fails if a tool that this package needs is missing.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 
 if(CPACK_GENERATOR STREQUAL "DEB")
   include("${CMAKE_CURRENT_LIST_DIR}/maintainer.cmake")

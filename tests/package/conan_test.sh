@@ -45,7 +45,11 @@ awk '/^```/ { inside = $0 == "```cmake"; next } inside' "$project/README.md" >"$
 echo 'find_package(redis_lock 1.5 REQUIRED)' >>"$work/app/CMakeLists.txt"  # any later version serves it
 cp "$project/tests/package/main.cpp" "$work/app/report.cpp"
 
+# Conan 2.26 does not know g++ 16, and takes the compiler's default standard.
+mkdir -p "$CONAN_HOME"
+echo "compiler: {gcc: {version: ['$(g++ -dumpversion | cut -d. -f1)']}}" >"$CONAN_HOME/settings_user.yml"
 conan profile detect
+sed -i 's/^compiler.cppstd=.*/compiler.cppstd=23/' "$CONAN_HOME/profiles/default"
 conan create --no-remote "$work/hiredis"
 conan create --no-remote "$project/cmake/packaging/conan"
 conan install --no-remote --requires 'redis_lock/[*]' -s build_type=Debug \

@@ -52,6 +52,7 @@ expect_field "$dev" Maintainer "$DEBFULLNAME <$DEBEMAIL>"
 expect_field "$dev" Version "$version-1"  # the version of vcpkg.json is that of version.hpp
 dpkg --compare-versions "$version-1" ge 2.0 || fail "the package does not satisfy a dependency on 2.0 or later"
 expect_field "$dev" Depends "libhiredis-dev (>= 0.14)"
+expect_field "$dev" Suggests "g++ (>= 4:16) | clang (>= 1:22), cmake (>= 4.4)"
 ((!has_tls)) || expect_field "$dev" Recommends libssl-dev
 dpkg-deb -x "$dev" "$root"
 expect_files "$root/usr" include/redis_lock/{redis_lock,detail/client/client_state}.hpp share/pkgconfig/redis_lock.pc \
@@ -98,12 +99,12 @@ mv "$root" "$work/moved"
 export PKG_CONFIG_PATH=$work/moved/usr/share/pkgconfig
 pkg-config --print-errors --exists "redis_lock >= 2.0" "redis_lock_compiled >= 2.0" "redis_lock = $version"
 eval "flags=($(pkg-config --cflags redis_lock_compiled)) libraries=($(pkg-config --libs redis_lock_compiled))"  # it quotes for the shell
-"$compiler" -std=c++17 -M "$here/main.cpp" "${flags[@]}" | grep "/moved/usr/.*/endpoint.hpp" >/dev/null ||
+"$compiler" -std=c++23 -M "$here/main.cpp" "${flags[@]}" | grep "/moved/usr/.*/endpoint.hpp" >/dev/null ||
   fail "pkg-config led to other headers than those of the package"
 
 # Its library serves programs of each standard, and those that have the definitions themselves.
-"$compiler" -std=c++17 -c -fPIC -fvisibility=hidden "${flags[@]}" "$here/compiled/other.cpp" -o "$work/other.o"
-for standard in 17 20; do
+"$compiler" -std=c++23 -c -fPIC -fvisibility=hidden "${flags[@]}" "$here/compiled/other.cpp" -o "$work/other.o"
+for standard in 23 26; do
   "$compiler" -std=c++$standard "${flags[@]}" "$here/compiled/main.cpp" "$work/other.o" "${libraries[@]}" -o "$work/by_pkg_config"
   "$work/by_pkg_config"
 done
@@ -115,6 +116,6 @@ for name in "${names[@]}"; do
   ! nm -D --defined-only "$work/shared.so" | grep ' _Z[A-Z]*10redis_lock' || fail "a shared library exports the functions of $name"
 done
 if [[ ${REDIS_LOCK_LONG-} ]]; then
-  "$compiler" -std=c++17 "${flags[@]}" "$here/main.cpp" "$work/by_cmake/one_folder/libredis_lock_compiled.a" "${libraries[@]}" -o "$work/by_pkg_config"
+  "$compiler" -std=c++23 "${flags[@]}" "$here/main.cpp" "$work/by_cmake/one_folder/libredis_lock_compiled.a" "${libraries[@]}" -o "$work/by_pkg_config"
   expect_consumer "$work/by_pkg_config"
 fi

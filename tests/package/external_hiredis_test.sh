@@ -17,7 +17,7 @@ mkdir -p "$app/third_party/hiredis"
 
 # A stand-in for the source of hiredis. The program can tell its header and library from the system's.
 cat >"$app/third_party/hiredis/CMakeLists.txt" <<'END'
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(hiredis LANGUAGES C)
 add_library(hiredis hiredis.c)
 install(TARGETS hiredis)
@@ -43,7 +43,7 @@ target_link_libraries(app PRIVATE redis_lock::redis_lock)'
 # the previous project stays, but not its hiredis.
 configure() {
   rm -rf "$build"/hiredis{,-prefix}
-  printf '%s\n' 'cmake_minimum_required(VERSION 3.22)' 'project(app LANGUAGES CXX)' "$@" \
+  printf '%s\n' 'cmake_minimum_required(VERSION 4.4)' 'project(app LANGUAGES CXX)' "$@" \
     >"$app/CMakeLists.txt"
   cmake -S "$app" -B "$build" "${options[@]}" 2>&1
 }

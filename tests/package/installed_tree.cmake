@@ -1,10 +1,10 @@
 # The installed tree holds every header and the package's files, and names no path of the build.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 
 set(source_dir ${CMAKE_CURRENT_LIST_DIR}/../..)
 file(GLOB_RECURSE expected RELATIVE ${source_dir} ${source_dir}/include/*)
-foreach(name IN ITEMS redis_lock-config redis_lock-config-version redis_lock-targets Findhiredis atomic tls
-    openssl_links compiled)
+foreach(name IN ITEMS redis_lock-config redis_lock-config-version redis_lock-targets toolchain Findhiredis
+    atomic tls openssl_links compiled)
   list(APPEND expected share/cmake/redis_lock/${name}.cmake)
 endforeach()
 list(APPEND expected share/pkgconfig/redis_lock.pc share/pkgconfig/redis_lock_compiled.pc)

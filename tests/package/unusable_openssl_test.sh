@@ -21,7 +21,7 @@ cannot_link="TLS is off. It needs an OpenSSL that this build can link"
 # expect_cmake_says <text> <line>...: configures a project with these lines.
 expect_cmake_says() {
   local said
-  printf '%s\n' 'cmake_minimum_required(VERSION 3.22)' 'project(app LANGUAGES CXX)' "${@:2}" \
+  printf '%s\n' 'cmake_minimum_required(VERSION 4.4)' 'project(app LANGUAGES CXX)' "${@:2}" \
     >"$work/CMakeLists.txt"
   said=$(cmake -S "$work" -B "$work/build" "${options[@]}" 2>&1) || fail "$said"
   expect_words "$said" "$1"

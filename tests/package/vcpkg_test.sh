@@ -32,12 +32,12 @@ cp "$project/tests/package/main.cpp" "$work/app/report.cpp"
 cmake -S "$work/app" -B "$work/app/build" -D CMAKE_PREFIX_PATH="$prefix"
 for libraries in "$prefix/lib" "$prefix/debug/lib"; do
   read -ra flags < <(PKG_CONFIG_PATH=$libraries/pkgconfig pkg-config --cflags --libs redis_lock_compiled)
-  c++ -std=c++17 "$work/app/report.cpp" "${flags[@]}" -o "$work/app/report"
+  c++ -std=c++23 "$work/app/report.cpp" "${flags[@]}" -o "$work/app/report"
   "$work/app/report" | grep '^redis_lock [0-9]'
 done
 [[ ! -e $prefix/lib/libredis_lock_compiled_tls.a ]] || fail "has TLS without the feature"
 
 install_port 'redis-lock[tls]'
 read -ra flags < <(PKG_CONFIG_PATH=$prefix/lib/pkgconfig pkg-config --cflags --libs redis_lock_compiled_tls)
-c++ -std=c++17 "$project/tests/docs/tls_report.cpp" "${flags[@]}" -o "$work/app/report"
+c++ -std=c++23 "$project/tests/docs/tls_report.cpp" "${flags[@]}" -o "$work/app/report"
 ldd "$work/app/report" | grep libssl

@@ -1,6 +1,6 @@
 # Which requests of find_package() the package's version file serves.
 #   cmake -D version_file=<file> -D version=<its version> -D work=<directory to work in> -P versions.cmake
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 
 # A script cannot load the real package, which needs a compiler.
 configure_file("${version_file}" "${work}/redis_lock-config-version.cmake" COPYONLY)

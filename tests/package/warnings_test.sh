@@ -27,7 +27,7 @@ fi
 expect_words "$said" "unused variable"
 
 cat >"$work/CMakeLists.txt" <<'END'
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(app LANGUAGES CXX)
 # -Wstack-usage and -Wc++98-compat also object to the checks for threads and for libatomic.
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")

@@ -1,6 +1,6 @@
 """A recipe for Conan 2 that packages the tree in which it stands:
 
-    conan create cmake/packaging/conan
+    conan create cmake/packaging/conan -s compiler.cppstd=23
 """
 
 import os
@@ -11,7 +11,7 @@ from conan.tools.build import check_min_cppstd
 from conan.tools.files import copy, load
 
 TARGETS_MODULE = "cmake/packaging/conan/targets.cmake"
-CMAKE_FILES = (TARGETS_MODULE, "cmake/compiled.cmake")
+CMAKE_FILES = (TARGETS_MODULE, "cmake/toolchain.cmake", "cmake/compiled.cmake")
 
 
 class RedisLock(ConanFile):
@@ -48,7 +48,7 @@ class RedisLock(ConanFile):
             self.requires("openssl/[>=1.1.1 <4]", transitive_headers=True, transitive_libs=True)
 
     def validate(self):
-        check_min_cppstd(self, 17)
+        check_min_cppstd(self, 23)
 
     def package_id(self):
         self.info.settings.clear()

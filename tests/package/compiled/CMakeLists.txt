@@ -1,6 +1,7 @@
 # redis_lock::compiled for targets of every kind, which share one build of the definitions.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(compiled LANGUAGES CXX)
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF)  # the scan would turn UNITY_BUILD off
 
 # This project's warnings must not apply to the library's code.
 add_compile_options(-Werror -Wall -Wextra -Wconversion -Wshadow -Wold-style-cast -Wnon-virtual-dtor -Wswitch-enum
@@ -13,10 +14,6 @@ add_subdirectory(../../.. redis_lock)
 foreach(tool IN ITEMS CLANG_TIDY CPPCHECK CPPLINT)
   unset(CMAKE_CXX_${tool})
 endforeach()
-get_target_property(looks_for_modules redis_lock_compiled CXX_SCAN_FOR_MODULES)
-if(NOT looks_for_modules STREQUAL "OFF")
-  message(SEND_ERROR "from CMake 3.28 on, redis_lock::compiled needs clang-scan-deps")
-endif()
 
 # user(<target> <standard> [<property> <value>]...): adds a program that links redis_lock::compiled.
 function(user target standard)
@@ -26,11 +23,11 @@ function(user target standard)
   add_test(NAME ${target} COMMAND ${target})
 endfunction()
 enable_testing()
-user(lto 17 INTERPROCEDURAL_OPTIMIZATION ON)
-user(precompiled 17)
+user(lto 23 INTERPROCEDURAL_OPTIMIZATION ON)
+user(precompiled 23)
 target_precompile_headers(precompiled PRIVATE <redis_lock/redis_lock.hpp>)
-user(unity_without_rtti 20 UNITY_BUILD ON COMPILE_OPTIONS -fno-rtti)
-user(sanitized 17 COMPILE_OPTIONS -fsanitize=address,undefined)
+user(unity_without_rtti 26 UNITY_BUILD ON COMPILE_OPTIONS -fno-rtti)
+user(sanitized 23 COMPILE_OPTIONS -fsanitize=address,undefined)
 target_link_options(sanitized PRIVATE -fsanitize=address,undefined)
 
 # Two libraries that link redis_lock::compiled, the shared one privately. Both can be exported.

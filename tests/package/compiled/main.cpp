@@ -1,4 +1,4 @@
-// Uses the library, as other.cpp does, and finds what the standard of its target has.
+// Uses the library, as other.cpp does.
 #include <cstdio>
 #include <redis_lock/redis_lock.hpp>
 

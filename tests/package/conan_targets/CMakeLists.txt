@@ -1,6 +1,6 @@
 # The CMake module of the Conan package, without Conan: this project defines the target that Conan
 # would. conan_test.sh tests the real package.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(conan_targets LANGUAGES CXX)
 
 add_library(redis_lock::redis_lock INTERFACE IMPORTED)

@@ -1,4 +1,4 @@
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(fetch_content_consumer LANGUAGES CXX)
 
 # A user writes GIT_REPOSITORY and GIT_TAG here; the checkout at hand needs no network.

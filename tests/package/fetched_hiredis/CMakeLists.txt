@@ -1,6 +1,6 @@
 # If the project builds its own hiredis, redis_lock uses those headers, not the system's.
 #   OPTIONS: further arguments for FetchContent_Declare
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(fetched_hiredis LANGUAGES CXX)
 
 # A stand-in for the source of hiredis 1.4.1, with only the parts that CMake reads.

@@ -1,4 +1,4 @@
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(find_package_consumer LANGUAGES CXX)
 
 foreach(folder IN ITEMS one_folder another_folder)

@@ -1,5 +1,6 @@
 # Programs that use redis_lock from Meson: an installed one, and the folder subprojects/redis_lock.
-project('consumer', 'cpp', default_options: ['cpp_std=c++17'])
+project('consumer', 'cpp')
+add_project_arguments('-std=c++23', language: 'cpp')  # cpp_std of Meson 1.0 does not know C++23
 executable('installed', 'main.cpp', dependencies: dependency('redis_lock', version: '>=2.0'))
 
 cmake = import('cmake')

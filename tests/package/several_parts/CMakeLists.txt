@@ -1,7 +1,7 @@
 # A project that adds redis_lock as a subdirectory, while other parts call find_package(redis_lock).
 # Parts that come after the subdirectory get its targets. Earlier parts get an installed copy.
-#   INSTALLED: the prefix of the installed copy. CMake 3.24 and later also work without one.
-cmake_minimum_required(VERSION 3.22)
+#   INSTALLED: the prefix of the installed copy. It may be unset.
+cmake_minimum_required(VERSION 4.4)
 project(several_parts LANGUAGES CXX)
 
 # part(<folder> <copy>): adds a part whose redis_lock::compiled has the definitions of this copy.
@@ -15,7 +15,6 @@ endfunction()
 
 get_filename_component(source "${CMAKE_CURRENT_SOURCE_DIR}/../../.." ABSOLUTE)
 if(INSTALLED)
-  set(CMAKE_FIND_PACKAGE_REDIRECTS_DIR "")  # as in earlier versions
   set(CMAKE_PREFIX_PATH "${INSTALLED}")
   part(before "${INSTALLED}/share/cmake/redis_lock")
 endif()

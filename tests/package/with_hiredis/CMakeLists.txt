@@ -1,7 +1,7 @@
 # A program and a library of its own that use hiredis themselves, beside redis_lock.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(with_hiredis LANGUAGES CXX)
-set(CMAKE_CXX_STANDARD 17)
+set(CMAKE_CXX_STANDARD 23)
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 
 add_subdirectory(../../.. redis_lock)

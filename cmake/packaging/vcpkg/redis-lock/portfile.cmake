@@ -1,5 +1,6 @@
 # An overlay port that packages the source tree in which it lives:
 #   vcpkg install redis-lock --overlay-ports=<redis_lock>/cmake/packaging/vcpkg
+cmake_minimum_required(VERSION 4.4)  # vcpkg would hide the project's own message in a log
 vcpkg_check_linkage(ONLY_STATIC_LIBRARY)  # the library that pkg-config names
 get_filename_component(SOURCE_PATH "${CURRENT_PORT_DIR}/../../../.." ABSOLUTE)
 

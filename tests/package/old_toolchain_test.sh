@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# With a compiler or CMake that is too old, the README's two commands and the CMake files stop with
+# one message, and nothing is installed. Stand-ins make this machine's toolchain look old.
+# what_is_missing/ tests the installed package.
+#   old_toolchain_test.sh <folder of the project> <directory to work in> <C++ compiler>
+#                         <option of cmake>...
+set -euo pipefail
+# shellcheck source=tests/package/checks.sh
+source "$(dirname "$0")/checks.sh"
+
+project=$1 work=$2 compiler=$3
+shift 3
+check=$project/cmake/check_toolchain.sh
+old_headers=$project/tests/package/old_libstdcxx
+
+# stand_in <folder> <program> <command>: writes a program that runs the command.
+stand_in() {
+  mkdir -p "$work/$1"
+  printf '#!/bin/sh\n%s\n' "$3" >"$work/$1/$2"
+  chmod +x "$work/$1/$2"
+}
+
+# expect_one_message <text> <command>...: the command fails, and names once what is needed.
+expect_one_message() {
+  local said
+  said=$("${@:2}" 2>&1) && fail "did not fail: ${*:2}"
+  expect_words "$said" "$1"
+  (($(grep -c 'redis_lock needs' <<<"$said") == 1)) || fail "not one message: $said"
+}
+
+expect_accepted() {
+  local said
+  said=$("$@" 2>&1) || fail "$said"
+  [[ ! $said ]] || fail "is not silent: $said"
+}
+
+rm -rf "$work"
+stand_in old_compiler g++ "exec '$compiler' -I '$old_headers' \"\$@\""
+stand_in old_cmake cmake 'echo cmake version 4.3.9'
+stand_in later_cmake cmake 'echo cmake version 4.10.0'
+stand_in apt apt-get "touch '$work/installed'; exit 1"
+
+expect_accepted "$check" "$compiler"
+expect_accepted env PATH="$work/later_cmake:$PATH" "$check" "$compiler"
+expect_one_message "no-such-compiler: not found" "$check" no-such-compiler
+
+# Before libc6-dev is installed, <version> includes a header that does not exist.
+mkdir -p "$work/bare"
+echo '#include <no_such_header.h>' | cat - "$old_headers/version" >"$work/bare/version"
+stand_in bare g++ "exec '$compiler' -I '$work/bare' \"\$@\""
+expect_one_message "g++ 16 or later" "$check" "$work/bare/g++"
+expect_accepted env CXXFLAGS="-include no_such_header.h" "$check" "$compiler"
+
+# The scripts run in a copy that CMake cannot configure, so that a missing check cannot start a build.
+copy=$work/copy
+mkdir -p "$copy/cmake"
+cp -R "$project"/{CMakeLists.txt,examples,include,tests} "$copy"
+cp "$check" "$copy/cmake"
+unset CXX
+for script in examples/quickstart.sh tests/run.sh; do
+  for old in old_compiler old_cmake; do
+    expect_one_message "needs CMake 4.4 or later, and g++ 16 or later" \
+      env PATH="$work/$old:$work/apt:$PATH" "$copy/$script"
+    [[ ! -e $work/installed ]] || fail "$script calls apt-get with $old"
+  done
+done
+
+for folder in "" tests/package/fetch_content tests/package/conan_targets; do
+  expect_one_message "needs g++ 16 or later" cmake -S "$project/$folder" -B "$work/build/$folder" "$@" \
+    -D CMAKE_CXX_COMPILER="$work/old_compiler/g++"
+done
