@@ -57,12 +57,12 @@ class ServerRenewal final : public RenewalJob, private BatchDriver {
   void cancel() noexcept override { operation_.stop_and_give_back(); }
 
   /// Builds a renewal for each lease that has no result yet, and returns the step `exchange`.
-  [[nodiscard]] Step begin(Connection& connection) override {
+  [[nodiscard]] Step begin(Connection&) override {
     sent_.clear();
     for (const auto& lease : leases) {
       if (!lease->latest_renewal.result) sent_.push_back(lease.get());
     }
-    begin_batch(connection, sent_.size());
+    begin_batch(sent_.size());
     const auto now = Time::clock::now();
     for (auto* const lease : sent_) {
       if (lease->renewal_purpose == RenewalPurpose::check) {

@@ -42,15 +42,15 @@ class BatchDriver : Pinned {
  protected:
   ~BatchDriver() = default;
 
-  /// Removes all commands, before add_to_batch() adds those for `lock_count` locks on `connection`.
-  void begin_batch(const Connection& connection, std::size_t lock_count) noexcept {
+  /// Removes all commands, before add_to_batch() adds those for `lock_count` locks.
+  void begin_batch(std::size_t lock_count) noexcept {
     commands_.clear();
     scripts_sent_as_text_.clear();
-    sends_script_texts_ = lock_count > 1 && !connection.has_served_an_operation();
+    sends_script_texts_ = lock_count > 1;
   }
-  /// Appends `call` to the commands. On a new connection, the first call of each script is sent as
-  /// text, because a restart empties the server's script cache. NOSCRIPT is repaired only after the
-  /// last reply of the batch, which an overloaded server may never give in time.
+  /// Appends `call` to the commands. For several locks, the first call of each script is sent as
+  /// text, because a restart may have emptied the server's script cache. NOSCRIPT is repaired only
+  /// after the last reply of the batch, which an overloaded server may never give in time.
   void add_to_batch(const ScriptCall& call) {
     if (!sends_script_texts_ || std::ranges::contains(scripts_sent_as_text_, call.script))
       return add_call(commands_, call);
