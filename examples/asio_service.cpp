@@ -1,4 +1,4 @@
-// A service on the event loop of standalone Asio (C++20; Debian: libasio-dev). The loop never
+// A service on the event loop of standalone Asio (Debian: libasio-dev). The loop never
 // blocks to acquire or release a lock. A request waits for the lock for a limited time, and ends if
 // its sender disconnects. The leader stops when it loses the lock.
 //

@@ -1,4 +1,4 @@
-// Shows two uses of std::stop_token (C++20): one token cancels a wait for the lock, and another
+// Shows two uses of std::stop_token: one token cancels a wait for the lock, and another
 // stops the holder's work when the lock is lost.
 //
 // Prints:

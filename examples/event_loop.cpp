@@ -1,5 +1,5 @@
-// Waits for a lock without blocking an event loop, first with a callback and then with a coroutine
-// (C++20). The class Loop represents your own loop. With libuv, Loop::post() would add the function
+// Waits for a lock without blocking an event loop, first with a callback and then with a coroutine.
+// The class Loop represents your own loop. With libuv, Loop::post() would add the function
 // to a queue and call uv_async_send().
 //
 // Prints:

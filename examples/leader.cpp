@@ -1,4 +1,4 @@
-// A scheduler that runs on several hosts, one of which is the leader (C++20). The leader assigns
+// A scheduler that runs on several hosts, one of which is the leader. The leader assigns
 // each job to one worker. If the leader crashes or loses its lock, another host takes over.
 //
 // Prints:
