@@ -5,6 +5,7 @@
 
 #include <array>
 #include <atomic>
+#include <concepts>
 #include <csignal>
 #include <cstddef>
 #include <cstdint>
@@ -12,7 +13,6 @@
 #include <memory>
 #include <stdexcept>
 #include <string>
-#include <type_traits>
 
 #include <sqlite3.h>
 
@@ -80,7 +80,7 @@ class Database {
   }
 
  private:
-  template <class Number, class = std::enable_if_t<std::is_integral_v<Number>>>
+  template <std::integral Number>
   static void bind(sqlite3_stmt* statement, int place, Number value) {
     sqlite3_bind_int64(statement, place, static_cast<sqlite3_int64>(value));
   }
