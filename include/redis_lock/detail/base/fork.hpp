@@ -85,7 +85,7 @@ class ProcessLocalBase : Pinned {
   };
 
   /// Replaces the `inherited` state, unless another thread is faster, and returns the new state.
-  [[nodiscard]] REDIS_LOCK_RARELY_CALLED void* replace(ProcessState* inherited) {
+  [[nodiscard]] void* replace(ProcessState* inherited) {
     std::unique_ptr<ProcessState> fresh{new ProcessState{generation(), make_state_()}};
     if (!current_.compare_exchange_strong(inherited, fresh.get())) return inherited->state.get();
     keep_reachable(inherited);

@@ -142,7 +142,7 @@ inline std::optional<Event::Kind> release_over_client(SingleServer& server,
       try_defer_release(server, lease, mode))
     return std::nullopt;
   if (lease->is_loss_confirmed_by_server()) {
-    if (lease->wakes_waiter_if_gone && lease->recorded_loss_reason() == LossReason::gone &&
+    if (lease->needs_wake_up(lease->recorded_loss_reason() == LossReason::gone) &&
         client.outbox().may_follow_restart(*lease)) {
       client.outbox().send_wake_up(lease->keys->lock, [&] {
         return PendingRelease::wake_after_loss(new_shared<const ReleaseTarget>(*lease));

@@ -40,6 +40,13 @@ struct ReleaseTarget {
   /// see RestartRule. So the release wakes one of them although it frees nothing. The release of an
   /// abandoned attempt must not, because the holder may still be working.
   bool wakes_waiter_if_gone = false;
+
+  /// Returns whether a wake-up must follow the release, if the server may have restarted. `is_gone`
+  /// is true if Redis has replied that the key is gone. A reader always wakes a waiter, because its
+  /// release sends no signal if the writer gate has expired during the outage.
+  [[nodiscard]] bool needs_wake_up(bool is_gone) const noexcept {
+    return wakes_waiter_if_gone && (is_gone || keys->kind == Keys::Kind::reading);
+  }
 };
 
 /// A release that Redis has not confirmed yet: an entry in the Client's ReleaseOutbox.
@@ -314,9 +321,8 @@ class PendingRelease : Pinned {
   /// Turns this entry into the wake-up that must follow a release with this `result`, and returns
   /// true. Returns false if no wake-up must follow.
   [[nodiscard]] bool begin_wake_up_after(ScriptResult result) noexcept {
-    if (!may_follow_restart_ || !target_->wakes_waiter_if_gone || is_wake_only()) return false;
-    // A reader's release sends no signal if the writer gate has expired during the outage.
-    if (result != ScriptResult::gone && target_->keys->kind != Keys::Kind::reading) return false;
+    if (!may_follow_restart_ || is_wake_only()) return false;
+    if (!target_->needs_wake_up(result == ScriptResult::gone)) return false;
     command_form_ = CommandForm::wake_after_loss;
     return true;
   }
