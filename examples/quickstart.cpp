@@ -1,16 +1,17 @@
 // Several processes share one lock on a real Redis. quickstart.sh starts this program, which prints
 // each event with the time since the start, and fails if the outcome is wrong.
 
-#include <algorithm>
 #include <atomic>
 #include <cerrno>
 #include <chrono>
 #include <csignal>
 #include <cstdio>
 #include <cstdlib>
+#include <format>
 #include <functional>
 #include <mutex>
 #include <new>
+#include <print>
 #include <string>
 #include <system_error>
 #include <thread>
@@ -37,15 +38,12 @@ double seconds(Clock::duration time) { return std::chrono::duration<double>(time
 
 /// Prints a line in one write, so that the lines of several processes do not mix.
 void say(const std::string& who, const std::string& what) {
-  char time[32];
-  std::snprintf(time, sizeof time, "%7.3f s  ", seconds(Clock::now() - start));
-  const auto line =
-      time + who + std::string(10 - std::min<std::size_t>(who.size(), 9), ' ') + what + '\n';
+  const auto line = std::format("{:7.3f} s  {:9} {}\n", seconds(Clock::now() - start), who, what);
   [[maybe_unused]] const auto written = write(STDOUT_FILENO, line.data(), line.size());
 }
 
 void headline(const std::string& text) {
-  std::printf("\n%s\n\n", text.c_str());
+  std::println("\n{}\n", text);
   std::fflush(stdout);  // otherwise each forked child would print the line again
 }
 
@@ -88,7 +86,7 @@ pid_t process(const std::string& who, const std::function<void()>& play) {
 int failures = 0;
 
 void check(bool holds, const std::string& claim) {
-  std::printf("%s  %s\n", holds ? "ok     " : "FAILED ", claim.c_str());
+  std::println("{:8} {}", holds ? "ok" : "FAILED", claim);
   if (!holds) ++failures;
 }
 
@@ -96,9 +94,7 @@ void wait_for(const std::vector<pid_t>& processes) {
   for (const auto pid : processes) {
     int status = 0;
     waitpid(pid, &status, 0);
-    if (status != 0)
-      check(false,
-            "process " + std::to_string(pid) + " ended with status " + std::to_string(status));
+    if (status != 0) check(false, std::format("process {} ended with status {}", pid, status));
   }
 }
 
@@ -113,7 +109,7 @@ void contention(const redis_lock::Client& client, const std::string& name, Proof
       redis_lock::Lock lock{client, name};
       for (int turn = 1; turn <= turns; ++turn) {
         std::lock_guard guard{lock};
-        say(who, "has the lock, turn " + std::to_string(turn) + " of " + std::to_string(turns));
+        say(who, std::format("has the lock, turn {} of {}", turn, turns));
         proof.critical_section(100ms);
       }
     }));
@@ -127,7 +123,7 @@ void contention(const redis_lock::Client& client, const std::string& name, Proof
         say("poller", "busy: does something else, and tries again every 50 ms");
       std::this_thread::sleep_for(50ms);
     }
-    say("poller", "has the lock, after " + std::to_string(proof.busy) + " times busy");
+    say("poller", std::format("has the lock, after {} times busy", proof.busy.load()));
     proof.critical_section(100ms);
   }));
   wait_for(processes);
@@ -189,17 +185,15 @@ int main(int argc, char** argv) try {
 
   headline("What that showed:");
   const auto gap = Clock::duration{proof.taken_over_at - proof.killed_at};
-  char took[16];
-  std::snprintf(took, sizeof took, "%.2f", seconds(gap));
   check(proof.overlaps == 0, "no two processes ever held the lock at the same time");
   check(first_count == workers * turns + 1,
         "no turn was lost: the counter is " + std::to_string(first_count));
-  check(proof.busy > 0, "try_lock said \"busy\" " + std::to_string(proof.busy) + " times");
+  check(proof.busy > 0, std::format("try_lock said \"busy\" {} times", proof.busy.load()));
   check(gap > lease / 2 && gap < lease + 1s,
-        std::string("the lock went on ") + took + " s after its holder was killed");
+        std::format("the lock went on {:.2f} s after its holder was killed", seconds(gap)));
   check(proof.counter == first_count + 2, "both waiting processes got their turn");
   return failures == 0 ? EXIT_SUCCESS : EXIT_FAILURE;
 } catch (const std::exception& error) {
-  std::fprintf(stderr, "quickstart: %s\n", error.what());
+  std::println(stderr, "quickstart: {}", error.what());
   return EXIT_FAILURE;
 }
