@@ -109,13 +109,10 @@ TEST_F(LockStoppable, StopLeavesABorrowedContextUsable) {
 /// Waits that have both a time limit and a stop token.
 class TimedStoppableWait : public OnRedis {
  protected:
-  /// Where g++ 12 inlines this constructor, it wrongly warns that the object is uninitialized.
-  [[gnu::noinline]] static std::stop_source new_stop_source() { return {}; }
-
   /// Checks `wait(limit, token)`, which acquires the lock that `rival` can also hold.
   template <class Rival, class Wait, class Release>
   void expect_both_end(Rival& rival, const Wait& wait, const Release& release) {
-    auto source = new_stop_source();
+    std::stop_source source;
     rival.lock();
     const Stopwatch watch;
     EXPECT_FALSE(wait(20ms, source.get_token()));

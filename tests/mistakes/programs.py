@@ -57,7 +57,7 @@ def run_tool(*command: str, copy: Path = COPY) -> None:
 
 
 def check_syntax(copy: Path) -> None:
-    run_tool('g++', '-std=c++20', '-fsyntax-only', '-DREDIS_LOCK_SEPARATE_COMPILATION', '-Iinclude',
+    run_tool('g++', '-std=c++23', '-fsyntax-only', '-DREDIS_LOCK_SEPARATE_COMPILATION', '-Iinclude',
              '-w', '-include', str(PROJECT / SWITCHES), '-xc++', 'include/redis_lock/src.hpp',
              copy=copy)
 

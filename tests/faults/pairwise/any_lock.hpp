@@ -44,7 +44,7 @@ class AnyLock {
   /// completion handler has returned.
   virtual void leave_guard() {}
   /// These four start an asynchronous wait: with a callback, with an Asio handler, in an Asio
-  /// coroutine, and in a plain C++20 coroutine that resumes on the io_context.
+  /// coroutine, and in a plain coroutine that resumes on the io_context.
   virtual redis_lock::Waiting wait(const Limit&, Done) { return {}; }
   virtual void wait_on(asio::io_context&, asio::cancellation_slot, Done) {}
   virtual void await_on(asio::io_context&, asio::cancellation_slot, Done) {}

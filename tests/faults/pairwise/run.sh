@@ -8,7 +8,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../../.."
 source tests/support/common.sh
 
-install_missing "${test_packages[@]}" clang libclang-rt-dev lld libasio-dev iproute2 python3
+install_missing "${test_packages[@]}" "${clang_packages[@]}" libasio-dev iproute2 python3
 build_with_gcc redis_lock_trial
 tests/fetch_hiredis_1.sh
 for preset in asan tsan; do

@@ -22,7 +22,7 @@ FACTORS = {  # The first value of each factor is its usual one.
     # reading: the read lock of a SharedLock.
     'class': ['Lock', 'SharedLock', 'reading', 'Semaphore', 'Cache', 'call_once', 'Leader'],
     # How the program waits. The first three block: plainly, with a time limit, or with a stop
-    # token. asio is a handler, awaitable an Asio coroutine, and coroutine a plain C++20 coroutine.
+    # token. asio is a handler, awaitable an Asio coroutine, and coroutine a plain one.
     'wait': ['lock', 'for', 'stop', 'callback', 'callback_for', 'asio', 'awaitable', 'coroutine'],
     # The number of simultaneous waits.
     'many': ['1', '40', '1500'],
