@@ -1,5 +1,5 @@
-// Every public aggregate with one member set by its name, as C++20 has it: no warning that others lack an initialiser. And
-// what a Client can be made of.
+// Every public aggregate with one member set by its name: no warning that others lack an
+// initialiser. And what a Client can be made of.
 
 #include <chrono>
 #include <string>

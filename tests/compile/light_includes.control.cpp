@@ -1,2 +1,2 @@
+#include <iostream>
 #include <redis_lock/redis_lock.hpp>
-#include <sstream>

@@ -2,11 +2,6 @@
 
 #include <chrono>
 #include <mutex>
-#include <redis_lock/leader.hpp>
-
-// Before the other headers, so that the hint needs only leader.hpp.
-void lead_in_cxx17(redis_lock::Client, redis_lock::Leader&);  // expected-error {{needs C++20}}
-
 #include <redis_lock/redis_lock.hpp>
 
 using namespace std::chrono_literals;

@@ -3,11 +3,13 @@
 
 #include <chrono>
 #include <future>
+#include <mutex>
 #include <stop_token>
 #include <string>
 #include <system_error>
 #include <vector>
 
+#include <redis_lock/async.hpp>
 #include <redis_lock/redis_lock.hpp>
 #include <redis_lock/testing.hpp>
 
@@ -66,6 +68,19 @@ void erase_values(redis_lock::Cache& cache, Lock& lock, const std::string& key) 
   // refused: use invalidate(key), or erase(Lock&)
   cache.erase(key);
   cache.erase("key");
+#endif
+}
+
+void wait_asynchronously(Lock& lock) {
+  const auto right = [](const redis_lock::Error*, std::unique_lock<Lock>) {};
+  redis_lock::async_lock(lock, right);
+  redis_lock::async_lock_for(lock, 1s, right);
+#ifdef MISTAKES
+  const auto without_error = [](std::unique_lock<Lock>) {};
+  const auto with_code = [](std::error_code, std::unique_lock<Lock>) {};
+  // refused: const Error*, std::unique_lock<L>
+  redis_lock::async_lock(lock, without_error);
+  redis_lock::async_lock_for(lock, 1s, with_code);
 #endif
 }
 

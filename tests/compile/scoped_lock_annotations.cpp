@@ -1,28 +1,12 @@
 // For clang -Wthread-safety -verify: a std::scoped_lock over several locks of this library is
-// annotated if the standard class is, which is since libc++ 23.
-//
-// IMITATE_LIBCXX_23 checks the annotations with an older standard library and an older clang.
+// annotated if std::lock() is, which is since libc++ 22.
 
 #include <mutex>
 
-#ifdef IMITATE_LIBCXX_23
-#define _LIBCPP_VERSION 230000
-#include <redis_lock/detail/impl/scoped_lock.hpp>
-
-struct REDIS_LOCK_CAPABILITY("mutex") Lock {
-  void lock() REDIS_LOCK_ACQUIRE;
-  bool try_lock() REDIS_LOCK_TRY_ACQUIRE;
-  void unlock() REDIS_LOCK_RELEASE;
-};
-// An older clang cannot expand a parameter pack in an attribute.
-#define acquire_capability(first, second, more) acquire_capability(first, second)
-#define requires_capability(first, second, more) requires_capability(first, second)
-REDIS_LOCK_SPECIALISE_SCOPED_LOCK(Lock, none);
-#else
 #include <redis_lock/redis_lock.hpp>
 #include <redis_lock/testing.hpp>
+
 using redis_lock::Lock;
-#endif
 
 template <class Mutex>
 struct Account {
@@ -30,7 +14,7 @@ struct Account {
   int balance __attribute__((guarded_by(lock)));
 };
 
-#if defined(_LIBCPP_VERSION) && _LIBCPP_VERSION >= 230000
+#if defined(_LIBCPP_VERSION) && _LIBCPP_VERSION >= 220000
 void transfer(Account<Lock>& from, Account<Lock>& to) {
   {
     const std::scoped_lock both{from.lock, to.lock};
@@ -47,7 +31,6 @@ void adopt(Account<Lock>& from, Account<Lock>& to) {
   to.balance = from.balance;
 }
 
-#ifndef IMITATE_LIBCXX_23
 template <class First, class Second, class Third>
 void add(Account<First>& first, Account<Second>& second, Account<Third>& sum) {
   {
@@ -69,7 +52,6 @@ void with_a_mutex_without_annotations(Account<Lock>& account, std::recursive_mut
   const std::scoped_lock both{account.lock, mutex};
   ++account.balance;
 }
-#endif
 
 #else
 // expected-no-diagnostics

@@ -1,5 +1,5 @@
-// A lock that one translation unit makes is the same lock in another: files of C++17 and C++20, with and without a lock,
-// can be linked together, and what C++20 adds to Lock does not change its layout.
+// A lock that one translation unit makes is the same lock in another: files of C++23 and C++26,
+// with and without a lock, can be linked together.
 
 #include <algorithm>
 #include <cstdio>
@@ -18,14 +18,14 @@ bool check(bool holds, const char* what) {
 
 int main() {
   const redis_lock::Lock lock(without_lock::client(), "name");
-  bool passed = check(cxx17::standard() == 201703L, "one part is C++17");
-  passed &= check(cxx20::standard() >= 202002L, "the other is C++20");
-  passed &= check(cxx17::sizes() == cxx20::sizes(), "types have the same size in both");
+  bool passed = check(cxx23::standard() == 202302L, "one part is C++23");
+  passed &= check(cxx26::standard() > 202302L, "the other is C++26");
+  passed &= check(cxx23::sizes() == cxx26::sizes(), "types have the same size in both");
   const auto some = without_lock::sizes();
-  passed &= check(std::equal(some.begin(), some.end(), cxx17::sizes().begin()),
+  passed &= check(std::equal(some.begin(), some.end(), cxx23::sizes().begin()),
                   "and in the part without a lock");
-  passed &= check(cxx17::name(lock) == "name" && cxx20::name(lock) == "name", "both read a lock");
-  passed &= check(&cxx17::category() == &cxx20::category(), "both have the same error category");
-  passed &= check(&cxx17::category() == &without_lock::category(), "and so has the other part");
+  passed &= check(cxx23::name(lock) == "name" && cxx26::name(lock) == "name", "both read a lock");
+  passed &= check(&cxx23::category() == &cxx26::category(), "both have the same error category");
+  passed &= check(&cxx23::category() == &without_lock::category(), "and so has the other part");
   return passed ? 0 : 1;
 }

@@ -2,7 +2,7 @@
 
 #include <redis_lock/redis_lock.hpp>
 
-// PART is cxx17 or cxx20.
+// PART is cxx23 or cxx26.
 
 long PART::standard() { return __cplusplus; }
 

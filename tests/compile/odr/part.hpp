@@ -10,21 +10,21 @@ class Client;
 class Lock;
 }  // namespace redis_lock
 
-// What part.cpp defines, once compiled as C++17 and once as C++20.
+// What part.cpp defines, once compiled as C++23 and once as C++26.
 
-namespace cxx17 {
+namespace cxx23 {
 long standard();
 std::vector<std::size_t> sizes();
 std::string name(const redis_lock::Lock& lock);
 const std::error_category& category();
-}  // namespace cxx17
+}  // namespace cxx23
 
-namespace cxx20 {
+namespace cxx26 {
 long standard();
 std::vector<std::size_t> sizes();
 std::string name(const redis_lock::Lock& lock);
 const std::error_category& category();
-}  // namespace cxx20
+}  // namespace cxx26
 
 // What without_lock.cpp defines.
 
