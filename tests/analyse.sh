@@ -9,7 +9,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/support/common.sh
 source tests/support/common.sh
-install_missing clang-tidy libhiredis-dev libssl-dev
+cmake/check_toolchain.sh g++
+install_missing clang-tidy-22 libhiredis-dev libssl-dev
 
 # analyse <header>: analyses one header, in a copy of the library. A header that names REDIS_LOCK_TLS
 # is analysed with and without that macro, and every other header only with it.
@@ -30,14 +31,15 @@ analyse() {
   fi
   if grep -q REDIS_LOCK_TLS "$1"; then forms+=(-UREDIS_LOCK_TLS); fi
   for form in "${forms[@]}"; do
-    clang-tidy --quiet --config="{Checks: '-*,clang-analyzer-*', WarningsAsErrors: '*'}" "$copy/$1" \
-      -- -std=c++20 -I"$copy/include" "$form" "${options[@]}" >>"$copy/log" 2>&1 || status=1
+    clang-tidy-22 --quiet --config="{Checks: '-*,clang-analyzer-*', WarningsAsErrors: '*'}" "$copy/$1" \
+      -- -std=c++23 "$(libstdcxx_option)" -I"$copy/include" "$form" "${options[@]}" \
+      >>"$copy/log" 2>&1 || status=1
   done
   if ((status == 0)); then echo "$1: clean"; else sed "s|$copy/||" "$copy/log"; fi
   rm -r "$copy"
   return $status
 }
-export -f analyse
+export -f analyse libstdcxx_option
 
 if (($# == 0)); then
   mapfile -t headers < <(awk '

@@ -1,38 +1,21 @@
 #!/usr/bin/env bash
-# Checks the format of all C++ files with clang-format. Lints every file of the project that
-# not_linted.txt does not list: C++ with clang-tidy, shell scripts with shellcheck, and Python with
-# flake8. mypy checks those Python files that are outside tests/ or in tests/mistakes.
+# Checks the format of all C++ files with clang-format, and their timed waits with
+# lint_timed_waits.py. Lints every file of the project that not_linted.txt does not list: C++ with
+# clang-tidy, shell scripts with shellcheck, and Python with flake8. mypy checks those Python files
+# that are outside tests/ or in tests/mistakes.
 #   tests/lint.sh          reports problems, and changes nothing
 #   tests/lint.sh --fix    corrects the format
 # The script needs no build. On Debian 12, it first installs missing packages (as root, or through
 # sudo). .clang-tidy lists the checks, and explains why some are disabled.
-#
-# The results depend on the version of the tools. If the expected version is missing, the script
-# says so and exits with status 77, which CTest reports as skipped.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-version=14  # Debian 12
 # shellcheck source=tests/support/common.sh
 source tests/support/common.sh
-install_missing clang-format clang-tidy libhiredis-dev libasio-dev libgtest-dev libgmock-dev \
+cmake/check_toolchain.sh g++
+install_missing clang-format-22 clang-tidy-22 libhiredis-dev libasio-dev libgtest-dev libgmock-dev \
   catch2 libboost-dev libcli11-dev libcpp-httplib-dev libseccomp-dev libsqlite3-dev \
   libpq-dev libmariadb-dev libssl-dev nlohmann-json3-dev mypy flake8 shellcheck
-
-# of_version <program>: prints the command that runs the expected version of the program.
-of_version() {
-  local name
-  for name in "$1-$version" "$1"; do
-    if "$name" --version 2>/dev/null | grep -q "version $version\."; then
-      echo "$name"
-      return
-    fi
-  done
-  echo "Skipped: the form of this project is that of $1 $version, and here is $("$1" --version | grep version)" >&2
-  return 77
-}
-clang_format=$(of_version clang-format)
-clang_tidy=$(of_version clang-tidy)
 
 form=(--dry-run -Werror)
 if [[ ${1:-} == --fix ]]; then
@@ -65,10 +48,10 @@ language_of() {
   fi
 }
 
-formatted=() sources=() scripts=() modules=() typed_modules=()
+cxx_files=() sources=() scripts=() modules=() typed_modules=()
 while read -r file; do
   language=$(language_of "$file")
-  if [[ $language == c++ ]]; then formatted+=("$file"); fi
+  if [[ $language == c++ ]]; then cxx_files+=("$file"); fi
   if [[ -z $language ]] || grep -qxF "$file" tests/not_linted.txt; then continue; fi
   case $language:$file in
     c++:include/redis_lock/*.hpp | c++:tests/mistakes/listener.cpp | c++:tests/mistakes/switches.hpp) ;;  # see below
@@ -81,7 +64,11 @@ while read -r file; do
 done < <(project_files)
 
 heading "clang-format"
-"$clang_format" "${form[@]}" "${formatted[@]}"
+clang-format-22 "${form[@]}" "${cxx_files[@]}"
+echo "clean"
+
+heading "timed waits"
+tests/lint_timed_waits.py "${cxx_files[@]}"
 echo "clean"
 
 heading "shellcheck"
@@ -102,7 +89,8 @@ trap 'rm -r "$folder"' EXIT
 # otherwise only counts the warnings in third-party headers.
 tidy() {
   local counts=$folder/counts.$BASHPID
-  "$clang_tidy" --quiet --config-file=.clang-tidy --warnings-as-errors='*' "$@" 2>"$counts" || {
+  clang-tidy-22 --quiet --config-file=.clang-tidy --warnings-as-errors='*' \
+    --extra-arg=-std=c++23 --extra-arg="$(libstdcxx_option)" "$@" 2>"$counts" || {
     cat "$counts" >&2
     return 1
   }
@@ -120,7 +108,7 @@ tidy_text() {
   if [[ $1 == tests/* ]]; then  # these checks give only noise in tests
     checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
   fi
-  arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++ -std=c++20
+  arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++
     -iquote "${1%/*}" -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
     -isystem /usr/include/postgresql -isystem /usr/include/mariadb)
   tidy "${arguments[@]}" -DREDIS_LOCK_TLS || return
@@ -129,21 +117,22 @@ tidy_text() {
 
 # tidy_together <file>...: checks files of one folder as one text, because most of the time goes
 # into the headers that they share. Each file alone then gets only the few checks that cannot judge
-# it as part of a larger text. If the text fails, each file gets all checks, which gives the right
-# line numbers.
+# it as part of a larger text, if it has what they look at: a using-declaration, a namespace alias or
+# an #if. If the text fails, each file gets all checks, which gives the right line numbers.
 tidy_together() {
-  local checks='-clang-analyzer-*' joined=$folder/joined_$BASHPID.cpp file status=0
+  local checks='-clang-analyzer-*' joined=$folder/joined_$BASHPID.cpp alone=("$@") file status=0
   if (($# > 1)); then
     for file in "$@"; do
       if [[ $file == *.hpp ]]; then echo "#include \"${file##*/}\""; else cat "$file"; fi
     done >"$joined"
     if tidy_text "$checks" "$joined" "$@" &>/dev/null; then
       checks='-*,misc-unused-alias-decls,misc-unused-using-decls,readability-redundant-preprocessor'
+      mapfile -t alone < <(grep -lE '\busing [^=]*::[^=]*$|\bnamespace \w+ =|^ *# *if' "$@")
     else
       echo "The files of ${1%/*} have a finding, or define the same name. Checking each alone."
     fi
   fi
-  for file in "$@"; do tidy_text "$checks" "$file" "$file" || status=$?; done
+  for file in "${alone[@]}"; do tidy_text "$checks" "$file" "$file" || status=$?; done
   return $status
 }
 
@@ -165,17 +154,16 @@ for ((first = 0; first < processors; ++first)); do
   loops+=($!)
 done
 
-# One file includes every header, so that shared includes are parsed only once. C++20 enables the
-# overloads with std::stop_token. Two headers are left out: src.hpp needs
-# REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
+# One file includes every header, so that shared includes are parsed only once. Two headers are left
+# out: src.hpp needs REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
 (cd include && find . -name '*.hpp' ! -path ./redis_lock/src.hpp ! -path ./redis_lock/boost_asio.hpp |
   sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
 status=0
 tidy --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
-  -- -std=c++20 -Iinclude -DREDIS_LOCK_TLS || status=$?
+  -- -Iinclude -DREDIS_LOCK_TLS || status=$?
 # Only the headers that name REDIS_LOCK_TLS have other code without that macro.
 grep -rl REDIS_LOCK_TLS include | sort | sed 's|^include/\(.*\)|#include <\1>|' >"$folder/without_tls.cpp"
-tidy "$folder/without_tls.cpp" -- -std=c++20 -Iinclude || status=$?
+tidy "$folder/without_tls.cpp" -- -Iinclude || status=$?
 for loop in "${loops[@]}"; do wait "$loop" || status=$?; done
 ((status == 0))
 echo "clean"
