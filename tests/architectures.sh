@@ -5,16 +5,15 @@
 # armhf has 32 bits, s390x is big-endian, and char is unsigned on all three. Two examples also run
 # against a native redis-server. The script ends with a table, which tests/README.md summarises.
 #
-# Run it manually on Debian 12. Each architecture takes about three minutes. The script installs the
-# compilers and the emulator. It unpacks the libraries under build/architectures/, so that dpkg
-# needs no foreign architecture.
+# Run it manually on Debian. The script installs the emulator. It unpacks the cross compilers of
+# GCC 16 and the libraries, both from Debian 14, under build/architectures/.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
 declare -A triplets=([arm64]=aarch64-linux-gnu [armhf]=arm-linux-gnueabihf [s390x]=s390x-linux-gnu)
 all_architectures=(arm64 armhf s390x)
-needed_packages=(cmake ninja-build redis-server qemu-user)
-libraries=(libhiredis-dev libhiredis0.14 libgtest-dev libgmock-dev)
+needed_packages=(ninja-build patchelf redis-server qemu-user)
+libraries=(libhiredis-dev libhiredis1.1.0 libgtest-dev libgmock-dev)
 examples=(scoped timed)
 
 source tests/support/common.sh
@@ -22,13 +21,16 @@ source tests/support/unpack_debian.sh
 
 # Builds the unit tests and the examples. The compiler must accept every public member without a warning.
 build() {
-  unpack_debian "$folder/packages" bookworm "${libraries[@]/%/:$architecture}" || return
+  logged packages unpack_compiler "$folder/packages" {cpp-16,gcc-16,g++-16,binutils}-"$triplet" linux-libc-dev \
+    {libc6,libc6-dev,linux-libc-dev,libgcc-s1,libgcc-16-dev,libatomic1,libstdc++6,libstdc++-16-dev}-"$architecture"-cross \
+    "${libraries[@]/%/:$architecture}" || return
   logged configure cmake --preset gcc -B "$folder/build" \
-    -D CMAKE_SYSTEM_NAME=Linux -D CMAKE_SYSTEM_PROCESSOR="$processor" -D CMAKE_CXX_COMPILER="$triplet-g++" \
+    -D CMAKE_SYSTEM_NAME=Linux -D CMAKE_SYSTEM_PROCESSOR="$processor" -D CMAKE_CXX_COMPILER="$compiler" \
+    -D CMAKE_EXE_LINKER_FLAGS="'--sysroot=$root'" \
     -D CMAKE_CROSSCOMPILING_EMULATOR="$(IFS=';' && echo "${emulator[*]}")" \
     -D CMAKE_FIND_ROOT_PATH="$root" -DCMAKE_FIND_ROOT_PATH_MODE_{LIBRARY,INCLUDE,PACKAGE}=ONLY \
     -D REDIS_LOCK_BUILD_EXAMPLES=ON -D REDIS_LOCK_BUILD_COMMAND=OFF || return
-  logged warnings ctest --test-dir "$folder/build" -C Long -R '^compile\.cxx17$' --no-tests=error \
+  logged warnings ctest --test-dir "$folder/build" -C Long -R '^compile\.cxx23$' --no-tests=error \
     --output-on-failure || return
   logged build cmake --build "$folder/build" --target redis_lock_unit_test "${examples[@]/#/redis_lock_example_}"
 }
@@ -46,7 +48,7 @@ failed=0
 test_architecture() {
   local architecture=$1 triplet=${triplets[$1]} folder=$PWD/build/architectures/$1
   local processor=${triplet%%-*} root=$folder/packages/root example locks=taken row passed broken
-  local emulator=("qemu-$processor" -L "/usr/$triplet")
+  local compiler=$root/usr/bin/$triplet-g++-16 emulator=("qemu-$processor" -L "$root/usr/$triplet")
   mkdir -p "$folder"
   heading "$architecture: build"
   if ! build; then
@@ -54,7 +56,7 @@ test_architecture() {
     failed=1
     return
   fi
-  row="| $architecture | g++ $("$triplet-g++" -dumpfullversion)"
+  row="| $architecture | g++ $("$compiler" -dumpfullversion)"
   row+=" | $(sed -n 's/^Version: //p' "$root/usr/lib/$triplet/pkgconfig/hiredis.pc")"
 
   heading "$architecture: unit tests"
@@ -77,7 +79,6 @@ for architecture in "$@"; do
     echo "$0: no such architecture: $architecture (there are: ${all_architectures[*]})" >&2
     exit 64
   fi
-  needed_packages+=("g++-${triplets[$architecture]}")
 done
 install_missing "${needed_packages[@]}"
 for architecture in "$@"; do

@@ -94,9 +94,9 @@ unpack_compiler() {
   libraries=$root/usr/lib/$(g++ -print-multiarch)
   loader=$(find "$libraries" -type f -name 'ld-linux*.so.*')
   while read -r program; do
-    patchelf --print-interpreter "$program" &>/dev/null || continue  # a script or a library
+    patchelf --print-interpreter "$program" &>/dev/null || continue  # a script
     patchelf --set-interpreter "$loader" --force-rpath --set-rpath "$libraries" "$program" || return
-  done < <(find "$root/usr" -type f -executable -not -path "$libraries/*")
+  done < <(find "$root/usr" -type f -executable -not -name '*.so*')
   touch "$root/.patched"
 }
 
