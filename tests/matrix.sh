@@ -86,14 +86,15 @@ run_server() {
   fi
   heading "$server: $version"
   versions+=("$server: $version")
-  REDIS_LOCK_TEST_SERVER=$program ctest --test-dir "$build" -L '^(integration|conformance|faults|fleet_faults|persistence)$' \
+  REDIS_LOCK_TEST_SERVER=$program run_ctest "$build" --test-dir "$build" \
+    -L '^(integration|conformance|faults|fleet_faults|persistence)$' \
     "${in_parts[@]}" -j "$waiting_jobs" --output-on-failure --no-tests=error || failed+=("$server")
 }
 
 run_atomic_migration() {
   local program
   heading "valkey-9: atomic slot migration"
-  prepare valkey-9 && REDIS_LOCK_TEST_SERVER=$program ctest --test-dir "$build" --build-config Valkey9 \
+  prepare valkey-9 && REDIS_LOCK_TEST_SERVER=$program run_ctest "$build" --test-dir "$build" --build-config Valkey9 \
     -R '^faults\.atomic_migration$' --output-on-failure --no-tests=error || failed+=("atomic slot migration")
 }
 

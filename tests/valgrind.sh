@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the unit and C++20 tests under valgrind's memcheck. --all adds the integration tests:
+# Runs the unit tests and those of stop tokens under memcheck. --all adds the other integration tests:
 #   tests/valgrind.sh [--all]                builds and tests build/gcc
 #   tests/valgrind.sh [--all] build/clang    tests another build folder, without building it
 # A memory error or a leak fails the run. Leaks in forked children are ignored: a child inherits the

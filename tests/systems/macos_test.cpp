@@ -3,12 +3,16 @@
 #include <atomic>
 #include <csignal>
 #include <cstddef>
+#include <ctime>
 #include <deque>
+#include <mutex>
 #include <string>
 
 #include <fcntl.h>
 #include <pthread.h>
 #include <sys/socket.h>
+
+#include <redis_lock/detail/base/system_condition.hpp>
 
 #include "support/integration.hpp"
 #include "support/quorum.hpp"
@@ -25,6 +29,18 @@ extern "C" ssize_t send(int socket, const void* bytes, std::size_t size, int fla
   return ::sendto(socket, bytes, size, flags & ~MSG_DONTWAIT, nullptr, 0);
 }
 
+/// The timeout of this thread's latest call of pthread_cond_timedwait_relative_np().
+static thread_local std::chrono::nanoseconds latest_timeout{};
+
+/// Provides the function of macOS that waits for a duration instead of until a time.
+extern "C" int pthread_cond_timedwait_relative_np(pthread_cond_t* condition, pthread_mutex_t* mutex,
+                                                  const timespec* timeout) {
+  latest_timeout =
+      std::chrono::seconds{timeout->tv_sec} + std::chrono::nanoseconds{timeout->tv_nsec};
+  const auto end = redis_lock::detail::system::monotonic_time_after(latest_timeout);
+  return ::pthread_cond_clockwait(condition, mutex, CLOCK_MONOTONIC, &end);
+}
+
 namespace redis_lock_test {
 namespace {
 
@@ -37,6 +53,13 @@ bool has_sigpipe_disabled(int socket) {
 }
 
 TEST(AsMacos, HasNoEpoll) { EXPECT_FALSE(system::Epoll{}.is_open()); }
+
+TEST(AsMacos, TimedWaitPassesItsDuration) {
+  std::mutex mutex;
+  std::unique_lock guard{mutex};
+  redis_lock::detail::ConditionVariable{}.wait_at_most(guard, 20ms);
+  EXPECT_EQ(latest_timeout, 20ms);
+}
 
 TEST(AsMacos, OwnSocketHasSigpipeDisabledAndClosesOnExec) {
   const Socket socket{system::open_socket(AF_UNIX)};

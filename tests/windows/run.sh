@@ -6,6 +6,7 @@ set -euo pipefail
 
 cd "$(dirname "$0")/../.."
 export WINEPREFIX=$PWD/build/mingw/wine WINEDEBUG=-all  # as in the preset
+source tests/support/common.sh
 source tests/support/left_out.sh
 
 tests=$(for program in build/windows/tests/{unit,integration,faults}/*_test.exe; do
@@ -21,4 +22,4 @@ export REDIS_LOCK_TEST_KEEPER
 tests/windows/first_program.sh
 # One wine server handles all tests, and a short lease may expire while that server is busy with
 # another test. So a failed test is repeated once.
-ctest --preset windows --repeat until-pass:2 "$@"
+run_ctest build/windows --preset windows --repeat until-pass:2 "$@"
