@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
-# Builds and tests the project on several releases of Debian, with their own compilers, hiredis and servers:
+# Builds and tests the project on several releases of Debian, with their own C library, hiredis and servers:
 #   tests/platforms.sh                        all of: bookworm bullseye trixie sid
 #   tests/platforms.sh trixie                 these only
-# The unit, integration and conformance tests are built with g++ and the newest clang. They run on
-# Redis, and on Valkey if the release has it. libc++ is tested only with some examples, because
-# Debian's GoogleTest needs libstdc++. On sid, which has the newest compilers, g++ also compiles the
-# whole library optimised and with warnings as errors, and clang checks the annotations of
+# Each release borrows this machine's CMake. sid uses its own g++ and its newest clang. The others
+# borrow this machine's g++, and use their clang 22, except bullseye, which has none.
+#
+# The unit, integration and conformance tests are built with each compiler. They run on Redis, and
+# on Valkey if the release has it. libc++ is tested only with some examples, because Debian's
+# GoogleTest needs libstdc++. On sid, which has the newest compilers, g++ also compiles the whole
+# library optimised and with warnings as errors, and clang checks the annotations of
 # std::scoped_lock with libc++. The script ends with a table, which tests/README.md summarises.
 #
-# Run it manually, as root. Each release takes about ten minutes. debootstrap creates a minimal
-# system for each under build/platforms/, from this machine's apt mirror. The systems are kept for
-# the next run (about 1.5 GB).
+# Run it manually, as root. debootstrap creates a minimal system for each release under
+# build/platforms/, from this machine's apt mirror. The systems are kept for the next run.
 set -euo pipefail
 
 # Run in a private mount namespace, so that no mount outlives the script.
@@ -21,19 +23,18 @@ shift
 
 cd "$(dirname "$0")/.."
 project=$PWD
-all_releases=(bookworm bullseye trixie sid)  # bullseye uses bookworm's CMake
-packages=(g++ cmake ninja-build pkg-config libhiredis-dev libgtest-dev libgmock-dev catch2 redis-server python3
-  procps libssl-dev openssl)
+all_releases=(bookworm bullseye trixie sid)
 examples=(scoped timed errors quorum)
 # The indexes of a snapshot mirror may have expired.
 apt_get=(apt-get -q -o Acquire::Check-Valid-Until=false)
 source tests/support/common.sh
 source tests/support/unpack_debian.sh
-install_missing debootstrap patchelf
+cmake/check_toolchain.sh g++
+install_missing debootstrap
 
 # inside <command>...: runs the command in the release's system, with a minimal environment.
 inside() {
-  env -i PATH=/opt/cmake/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive \
+  env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive \
     ${http_proxy:+http_proxy="$http_proxy"} \
     ${CMAKE_BUILD_PARALLEL_LEVEL:+CMAKE_BUILD_PARALLEL_LEVEL="$CMAKE_BUILD_PARALLEL_LEVEL"} \
     ${server:+REDIS_LOCK_TEST_SERVER="$server"} chroot "$system" "$@"
@@ -55,33 +56,32 @@ prepare() {
   mount --bind "$project" "$system/srv/project"
   mount -o remount,bind,ro "$system/srv/project"
   logged update inside "${apt_get[@]}" update || return
-  logged install inside "${apt_get[@]}" install -y --no-install-recommends "${packages[@]}" || return
+  logged install inside "${apt_get[@]}" install -y --no-install-recommends "${test_packages[@]}" python3 || return
   if inside apt-cache show valkey-server >/dev/null 2>&1; then
     logged valkey inside "${apt_get[@]}" install -y --no-install-recommends valkey-server || return
   fi
-  clang=$(inside apt-cache pkgnames clang- | grep -xE 'clang-[0-9]+' | sort -V | tail -n 1)
-  logged clang inside "${apt_get[@]}" install -y --no-install-recommends "$clang" "libc++-${clang#*-}-dev" \
-    "libc++abi-${clang#*-}-dev" || return
-  newer_cmake
+  lend_cmake || return
+  prepare_compilers "$1"
 }
 
-# Debian 11 has CMake 3.18, but the project needs 3.22. So this puts Debian 12's CMake and its
-# libraries into /opt.
-newer_cmake() {
-  local other=$project/build/platforms/bookworm/system libraries=/opt/bookworm/usr/lib/x86_64-linux-gnu program
-  [[ $(inside dpkg-query -W -f '${Version}' cmake) == 3.18.* ]] || return 0
-  if [[ ! -x $other/usr/bin/cmake ]]; then
-    echo "The CMake of bookworm is needed: run $0 bookworm first" >&2
-    return 1
+# prepare_compilers <release>: provides g++ and clang. Sets `clang` to the command for clang++, which is empty if the
+# release has no clang that is new enough.
+prepare_compilers() {
+  local version=22
+  if [[ $1 == sid ]]; then
+    logged gcc inside "${apt_get[@]}" install -y --no-install-recommends g++ || return
+    version=$(inside apt-cache pkgnames clang- | sed -nE 's/^clang-([0-9]+)$/\1/p' | sort -n | tail -n 1)
+    clang=clang++-$version
+  else
+    lend_gcc || return
+    clang=/srv/project/tests/support/clang++
   fi
-  mkdir -p "$system/opt/bookworm" "$system/opt/cmake/bin" "$system/opt/cmake/share"
-  mount --bind "$other" "$system/opt/bookworm"
-  for program in cmake ctest; do
-    patchelf --set-interpreter "$libraries/ld-linux-x86-64.so.2" \
-      --force-rpath --set-rpath "$libraries" \
-      --output "$system/opt/cmake/bin/$program" "$other/usr/bin/$program" || return
-  done
-  ln -sfn /opt/bookworm/usr/share/cmake-3.25 "$system/opt/cmake/share/cmake-3.25"
+  if [[ $1 == bullseye ]]; then
+    clang=""
+    return
+  fi
+  logged clang inside "${apt_get[@]}" install -y --no-install-recommends "clang-$version" "libc++-$version-dev" \
+    "libc++abi-$version-dev"
 }
 
 rows=()
@@ -106,22 +106,23 @@ version_of() { inside "$1" --version | sed -E 's/^([A-Za-z]+) server v=([0-9.]+)
 
 # test_with <compiler>: builds the tests, and runs them on each server.
 test_with() {
-  local build=/srv/build/$1 label='^(unit|integration|conformance)$' version server="" log
+  local name=${1##*/} label='^(unit|integration|conformance)$' version server="" log
+  local build=/srv/build/$name
   version=$(inside "$1" -dumpfullversion -dumpversion)
-  heading "$release: $1 $version"
-  if ! logged "$1" inside cmake -G Ninja -S /srv/project -B "$build" -D CMAKE_CXX_COMPILER="$1" \
-    -D CMAKE_CXX_FLAGS=-Og -D CMAKE_CXX_STANDARD=20 -D REDIS_LOCK_TEST_LINK=redis_lock::compiled \
+  heading "$release: $name $version"
+  if ! logged "$name" inside cmake -G Ninja -S /srv/project -B "$build" -D CMAKE_CXX_COMPILER="$1" \
+    -D CMAKE_CXX_FLAGS=-Og -D REDIS_LOCK_TEST_LINK=redis_lock::compiled \
     -D REDIS_LOCK_EVERY_COMPILER=ON -D REDIS_LOCK_BUILD_EXAMPLES=OFF -D REDIS_LOCK_BUILD_COMMAND=OFF ||
-    ! logged "$1" inside cmake --build "$build" --target tests/unit/all tests/integration/all tests/conformance/all; then
-    row "$1 $version" ""
+    ! logged "$name" inside cmake --build "$build" --target tests/unit/all tests/integration/all tests/conformance/all; then
+    row "$name $version" ""
     return
   fi
   for server in redis-server valkey-server; do
     inside sh -c "command -v $server" >/dev/null || continue
-    log=$folder/$1.$server.log
+    log=$folder/$name.$server.log
     inside ctest --test-dir "$build" -L "$label" -j $((3 * $(nproc))) --output-on-failure >"$log" 2>&1 || true
     grep -A 100 'The following tests FAILED' "$log" || true
-    row "$1 $version" "$(version_of "$server")" "$log"
+    row "$name $version" "$(version_of "$server")" "$log"
   done
 }
 
@@ -136,23 +137,23 @@ compile_with() {
   row "$1 $version, $2" "" "$log"
 }
 
-# Builds and runs some examples with libc++. That library is linked statically, because Debian 13 has
-# only an older shared one for its newest clang.
+# Builds and runs some examples with libc++. That library is linked statically, because Debian 12 and 13
+# have only an older shared one for clang 22.
 examples_with_libcxx() {
   local build=/srv/build/libcxx version log=$folder/libcxx.run.log targets
   version=$(inside "$clang" -dumpversion)
-  heading "$release: $clang with libc++"
+  heading "$release: clang++ $version with libc++"
   targets=$(printf 'redis_lock_example_%s ' "${examples[@]}")
   # shellcheck disable=SC2086 # word splitting is intended
-  if ! logged libcxx inside cmake -G Ninja -S /srv/project -B "$build" -D CMAKE_CXX_COMPILER="${clang/clang/clang++}" \
+  if ! logged libcxx inside cmake -G Ninja -S /srv/project -B "$build" -D CMAKE_CXX_COMPILER="$clang" \
     -D CMAKE_CXX_FLAGS="-Wall -Wextra -Werror -stdlib=libc++" -D CMAKE_EXE_LINKER_FLAGS=-static-libstdc++ \
     -D REDIS_LOCK_BUILD_TESTS=OFF -D REDIS_LOCK_BUILD_COMMAND=OFF ||
     ! logged libcxx inside cmake --build "$build" --target $targets; then
-    row "$clang $version, libc++: examples" ""
+    row "clang++ $version, libc++: examples" ""
     return
   fi
   inside ctest --test-dir "$build" -R "^example\\.($(IFS='|' && echo "${examples[*]}"))\$" --output-on-failure >"$log" 2>&1 || true
-  row "$clang $version, libc++: examples" "$(version_of redis-server)" "$log"
+  row "clang++ $version, libc++: examples" "$(version_of redis-server)" "$log"
 }
 
 (($# > 0)) || set -- "${all_releases[@]}"
@@ -164,11 +165,13 @@ for release in "$@"; do
     continue
   fi
   test_with g++
-  test_with "${clang/clang/clang++}"
-  examples_with_libcxx
+  if [[ -n $clang ]]; then
+    test_with "$clang"
+    examples_with_libcxx
+  fi
   if [[ $release == sid ]]; then
     compile_with g++ "optimised: warnings" optimised
-    compile_with "${clang/clang/clang++}" "libc++: annotations" scoped_lock_annotations.libcxx
+    compile_with "$clang" "libc++: annotations" scoped_lock_annotations.libcxx
   fi
 done
 

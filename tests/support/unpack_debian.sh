@@ -26,6 +26,45 @@ make_system() {
   [[ -e $system/etc/hosts ]] || echo "127.0.0.1 localhost" >"$system/etc/hosts"
 }
 
+# lend_programs <prefix> <name>...: mounts a folder of this machine into $system, read-only and at the same path, and adds
+# it to the array `mounts`. Puts the named programs of this machine's PATH into the system's /usr/local/bin.
+lend_programs() {
+  local prefix=$1 name program
+  shift
+  if [[ $prefix == /usr || $prefix == /usr/local ]]; then
+    echo "$1 in $prefix cannot be lent: it must be installed in a folder of its own" >&2
+    return 1
+  fi
+  mkdir -p "$system$prefix"
+  mount --bind -o ro "$prefix" "$system$prefix" || return
+  mounts+=("$system$prefix")
+  for name in "$@"; do
+    program=$(realpath "$(type -P "$name")")
+    rm -f "$system/usr/local/bin/$name"
+    if [[ $program == "$prefix"/* ]]; then
+      ln -s "$program" "$system/usr/local/bin/$name"
+    elif [[ $program != /usr/bin/* ]]; then
+      cp "$program" "$system/usr/local/bin/$name"  # a script that calls the lent program
+    fi
+  done
+}
+
+# Lends this machine's CMake to $system.
+lend_cmake() {
+  local cmake
+  cmake=$(realpath "$(type -P cmake)")
+  lend_programs "${cmake%/bin/cmake}" cmake cpack ctest
+}
+
+# Lends this machine's g++ to $system, and puts its libraries into the path of the system's dynamic linker.
+lend_gcc() {
+  local libgcc
+  libgcc=$(realpath "$(g++ -print-libgcc-file-name)")
+  lend_programs "${libgcc%/lib*/gcc/*}" g++ c++ gcc cc || return
+  dirname "$(realpath "$(g++ -print-file-name=libstdc++.so)")" >"$system/etc/ld.so.conf.d/00-toolchain.conf"
+  chroot "$system" ldconfig
+}
+
 # make_private_apt <folder> <type> "<suite>..." <package>...
 #
 # Sets `private_apt` to an apt-get that reads the suites (type deb or deb-src), for the architectures of the packages too
