@@ -15,8 +15,13 @@ test_targets=(redis_lock_unit_test redis_lock_integration_test redis_lock_stop_t
   redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test redis_lock_system_calls_test
   redis_lock_tls_test)
 source tests/support/common.sh
+source tests/support/unpack_debian.sh
 
-install_missing "${test_packages[@]}" gcovr
+# Debian 12's gcovr cannot read the output of GCC 16, so the script unpacks that of Debian 14.
+install_missing "${test_packages[@]}" python3-{colorlog,jinja2,lxml,pygments}
+unpack_debian build/gcovr forky gcovr
+gcovr() { PYTHONPATH=build/gcovr/root/usr/lib/python3/dist-packages /usr/bin/python3 -m gcovr "$@"; }
+
 heading "Build"
 mkdir -p "$build"
 g++ -c -o "$build/coverage_exit.o" tests/support/coverage_exit.cpp
@@ -34,9 +39,10 @@ ctest --test-dir "$build" -L '^(unit|integration|faults|fleet_faults|conformance
 heading "Coverage of include/"
 mkdir -p "$build/report"
 decision='\b(if|for|while|switch|case)\b|\?|&&|\|\|'
-gcovr --root . --object-directory "$build" --filter include/ -j "$(nproc)" \
+gcovr --root . --gcov-object-directory "$build" --filter include/ -j "$(nproc)" --merge-lines \
   --exclude-throw-branches --exclude-branches-by-pattern "^(?!.*($decision)).*\$" \
   --html-details "$build/report/index.html" --json "$build/report/coverage.json" "$build"
-from_report=(gcovr --root . --add-tracefile "$build/report/coverage.json" --filter include/)
-"${from_report[@]}" --branches
+from_report=(gcovr --root . --json-add-tracefile "$build/report/coverage.json" --filter include/
+  --merge-lines)  # a line of a template counts once, however often it is instantiated
+"${from_report[@]}" --txt-metric branch
 "${from_report[@]}" --fail-under-line "$least_lines" --print-summary
