@@ -81,33 +81,6 @@ paste_block() {
 # Checks that the last command has run the README's program.
 expect_report() { tail -n 1 "$system/tmp/said" | grep -qx "one process at a time gets here"; }
 
-# Mounts the folders of this machine's g++ and CMake into the system, read-only and at the same paths. Puts their
-# programs into its PATH, and the compiler's libraries into the path of its dynamic linker.
-lend_toolchain() {
-  local libgcc cmake prefix name program
-  libgcc=$(realpath "$(g++ -print-libgcc-file-name)")
-  cmake=$(realpath "$(type -P cmake)")
-  for prefix in "${libgcc%/lib*/gcc/*}" "${cmake%/bin/cmake}"; do
-    if [[ $prefix == /usr || $prefix == /usr/local ]]; then
-      echo "The toolchain in $prefix cannot be lent: g++ and CMake must be installed in folders of their own" >&2
-      exit 1
-    fi
-    mkdir -p "$system$prefix"
-    mount --bind -o ro "$prefix" "$system$prefix"
-    mounts+=("$system$prefix")
-  done
-  for name in g++ c++ gcc cc cmake cpack ctest; do
-    program=$(realpath "$(type -P $name)")
-    if [[ -e $system$program ]]; then
-      ln -s "$program" "$system/usr/local/bin/$name"
-    elif [[ $program != /usr/bin/* ]]; then
-      cp "$program" "$system/usr/local/bin/$name"  # a script that calls the lent program
-    fi
-  done
-  dirname "$(realpath "$(g++ -print-file-name=libstdc++.so)")" >"$system/etc/ld.so.conf.d/00-toolchain.conf"
-  chroot "$system" ldconfig
-}
-
 # Replaces the system by a bare one with a checkout.
 start_afresh() {
   if [[ -e $system ]]; then
@@ -144,7 +117,8 @@ folder=build make_system "$release" "$systems/bare" "${online[@]}"  # apt uses t
 
 times=()
 start_afresh
-lend_toolchain
+lend_gcc
+lend_cmake
 start_managed_redis
 block README.md cpp 2 | sed 's|"redis://localhost"|redis_lock::Endpoint::from_env()|' >"$system/root/redis_lock/report.cpp"
 paste_block docs/tls.md 1
@@ -156,7 +130,8 @@ print_times
 
 times=()
 start_afresh
-lend_toolchain
+lend_gcc
+lend_cmake
 paste_block README.md 2  # first, because the demo has no network here to install its packages
 paste_block README.md 1
 mkdir "$system/root/report"
