@@ -37,7 +37,6 @@ not_alone="assertion violated alone"
 not_permitted="assertion violated permitted"
 not_honest="assertion violated honest"
 not_owned="assertion violated surely_owned"
-not_prompt="assertion violated prompt"
 left_behind="assertion violated all_free"
 broken="assertion violated unbroken"
 two_signals="assertion violated (signals<=1)"
@@ -169,17 +168,16 @@ quorum-joins-itself   | quorum_joining | safe | $broken      | -DJOINS_ITSELF
 quorum-joins-again    | quorum_joining | safe | $broken      | -DJOINS_AGAIN
 quorum-joins-for-good | quorum_joining | safe | $left_behind | -DJOINS_FOR_GOOD
 
-restart                  | restart | safe served | holds       | -DCRASHES=1
-restart-drop             | restart | safe served | holds       | -DCRASHES=1 -DDROPS=1
-restart-signals          | restart | safe served | holds       | -DSIGNALS_ONLY
-restart-no-check         | restart | safe        | $not_alone  | -DNO_CHECK
-restart-abandoned-wakes  | restart | safe        | $not_alone  | -DABANDONED_WAKES
-restart-probed           | restart | safe        | $not_alone  | -DPROBED
-restart-no-wake-up       | restart | safe        | $deadlock   | -DSIGNALS_ONLY -DNO_WAKE_UP
-restart-no-timeout       | restart | safe        | $deadlock   | -DCRASHES=1 -DNO_TIMEOUT
-restart-ignore-uptime    | restart | safe        | $not_prompt | -DCRASHES=1 -DDROPS=1 -DIGNORE_UPTIME
-restart-limit-new-caller | restart | safe        | $not_alone  | -DCOUNT_NEW_CALLER
-restart-limit-resend     | restart | safe        | $not_alone  | -DCOUNT_RESEND
+restart                  | restart | safe served | holds      | -DCRASHES=1
+restart-drop             | restart | safe served | holds      | -DCRASHES=1 -DDROPS=1
+restart-signals          | restart | safe served | holds      | -DSIGNALS_ONLY
+restart-no-check         | restart | safe        | $not_alone | -DNO_CHECK
+restart-abandoned-wakes  | restart | safe        | $not_alone | -DABANDONED_WAKES
+restart-probed           | restart | safe        | $not_alone | -DPROBED
+restart-no-wake-up       | restart | safe        | $deadlock  | -DSIGNALS_ONLY -DNO_WAKE_UP
+restart-no-timeout       | restart | safe        | $deadlock  | -DCRASHES=1 -DNO_TIMEOUT
+restart-limit-new-caller | restart | safe        | $not_alone | -DCOUNT_NEW_CALLER
+restart-limit-resend     | restart | safe        | $not_alone | -DCOUNT_RESEND
 "
 
 fail() {

@@ -25,14 +25,14 @@
  *
  * The model has no durations, so it assumes that no holder's lease is longer than a waiter's lease,
  * or than 30 s. A signal never expires, and no wait has a deadline or is cancelled. The server has
- * no AOF, and reports its uptime exactly. A holder's lease ends only after a crash or the restart.
+ * no AOF. A holder's lease ends only after a crash or the restart. A waiter knows exactly whether
+ * the server has restarted; tests/unit/restart_rule_test.cpp tests how it infers that from INFO.
  *
  * WHAT IS CHECKED
  *
  * assert(alone)    No waiter that has found the lock held enters while the erased holder works with
  *                  a good lease. The rule promises nothing once a new caller has got the lock, or
  *                  once the unlock of an earlier holder has woken a waiter: see the limits below.
- * assert(prompt)   The rule delays no waiter unless the server has restarted.
  * No deadlock      If no step is possible, each process has stopped or crashed.
  * ltl served       As long as any process waits, live processes keep getting the lock.
  *
@@ -52,7 +52,6 @@
  * restart-probed           The probe monitors the BLPOP of the rule. [alone]
  * restart-no-wake-up       An unlock that finds the key gone wakes no waiter. [deadlock]
  * restart-no-timeout       The BLPOP of the rule has no timeout, and no holder wakes it. [deadlock]
- * restart-ignore-uptime    A waiter takes any broken connection for a restart. [prompt]
  *
  * LIMITS
  *
@@ -94,7 +93,7 @@ bool has_crashed[N];
 byte erased = NOBODY; /* the holder whose key the restart has erased, while its lease is good */
 bool is_excused;      /* one of the limits has let a caller in beside that holder */
 byte crashes = CRASHES, drops = DROPS;
-hidden byte i, j, woken, alone, prompt;
+hidden byte i, j, woken, alone;
 
 #define any_process(array) (array[0] || array[1] || array[2])
 #define is_monitored(p) (link[p] == blocked && !follows_rule[p])
@@ -180,10 +179,8 @@ inline end_hold(p) {
   erased = (erased == p -> NOBODY : erased)
 }
 
-#if defined(NO_CHECK)
+#ifdef NO_CHECK
 #define shows_erased_holder false
-#elif defined(IGNORE_UPTIME)
-#define shows_erased_holder (saw_holder[_pid] && lock == NOBODY && !has_signal)
 #else
 #define shows_erased_holder \
   (saw_holder[_pid] && has_restarted && !saw_restart[_pid] && lock == NOBODY && !has_signal)
@@ -217,8 +214,6 @@ start:
   :: d_step { /* the restart check */
        link[_pid] == broken ->
        follows_rule[_pid] = shows_erased_holder;
-       prompt = (!follows_rule[_pid] || has_restarted);
-       assert(prompt);
        link[_pid] = idle
      }
   :: d_step { /* the first attempt on a new connection */
