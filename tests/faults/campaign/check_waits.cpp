@@ -193,10 +193,26 @@ class Waits : OneLock {
     const auto longest_wait = bounds.settle() + std::min(lock.lease, bounds.restart_wait);
     for (const auto& fault : timeline.faults) {
       if (fault.kind->has(FaultKind::promotes) && fault.concerns(name) &&
-          fault.span.meets(wait.span) && has_replica_started(wait, fault.span))
+          fault.span.meets(wait.span) && has_replica_started(wait, fault.span) &&
+          !is_held_until_reconnect(fault.span, excuses))
         spans.push_back({fault.span.begin, fault.span.end + longest_wait});
     }
     return Spans{std::move(spans)};
+  }
+
+  /// Returns whether a sole holder has kept its key from before the `promotion` until the waiters
+  /// must have reconnected, which the `excuses` can delay. They have then found that holder's key.
+  [[nodiscard]] bool is_held_until_reconnect(const Span& promotion, const Spans& excuses) const {
+    auto reconnected_by = promotion.end + bounds.settle();
+    excuses.visit_those_that_meet({promotion.begin, reconnected_by}, [&](const Span& excuse) {
+      reconnected_by = std::max(reconnected_by, excuse.end);
+    });
+    return std::ranges::any_of(lock.holds, [&](const Hold* hold) {
+      const auto* const unlock = hold->unlock;
+      const bool has_kept_key = unlock && unlock->succeeded() && !unlock->is_deferred();
+      return has_kept_key && hold->acquisition->permits == 1 &&
+             hold->certain().begin < promotion.begin && hold->certain().end > reconnected_by;
+    });
   }
 
   /// Returns whether a replica may have started during `wait`, and before the `promotion`.

@@ -160,6 +160,10 @@ INSTANTIATE_TEST_SUITE_P(
          "2 calls 3000-60000 what=try_lock_for outcome=busy; surveys 6000-48000 => stuck waiter; "
          "replacement|master-kill|replica-kill|start 1000-2000 => nothing; "
          "surveys 49000-49000 => stuck waiter"},
+        {"StuckWaiterIsNotExcusedByANewReplicaThatHasTheHoldersKey",
+         "1 holds 0-12000 lease=300000; replica-kill 1000-2000; promotion|handover 4900-5100; "
+         "2 calls 3000-60000 what=try_lock_for outcome=busy; surveys 13000-38000 => stuck waiter; "
+         "link-refuse 6000-11000 => nothing"},
         {"StuckWaiterIsNotExcusedByAReplicaThatStartedEarlierOrLater",
          "1 holds 0-5000 lease=300000; promotion 4900-5100; "
          "2 calls 3000-60000 what=try_lock_for outcome=busy; surveys 6000-30000; "

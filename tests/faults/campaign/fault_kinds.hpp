@@ -31,11 +31,13 @@ struct FaultKind {
     limits_connections = 1U << 8,
     /// Keys expire late, by at most the duration of the fault.
     delays_expiry = 1U << 9,
-    /// The library must work as if nothing had happened, so the fault is no excuse in any rule.
+    /// The library must work as if nothing had happened, so the fault alone is no excuse in any
+    /// rule. It can only lengthen the excuse of a later promotion, through `starts_replica`.
     harmless = 1U << 10,
     /// The library retries the error, so a later unlock() can repeat it.
     retried = 1U << 11,
-    /// A replica starts without an AOF. After its promotion, it looks like a restarted master.
+    /// A replica starts without an AOF. After its promotion, it looks like a restarted master to a
+    /// waiter that finds the lock free.
     starts_replica = 1U << 12,
     /// A replica has become the master.
     promotes = 1U << 13

@@ -97,7 +97,7 @@ class Timeline {
   std::vector<Operation> operations;         ///< Sorted by the time of the call.
   std::vector<Hold> holds;                   ///< Sorted by the time of the acquisition.
   std::vector<Fault> faults;                 ///< All but the harmless faults, by their beginning.
-  std::vector<Fault> harmless_faults;        ///< Kept apart, so that no rule takes them as excuses.
+  std::vector<Fault> harmless_faults;        ///< Kept apart, because alone they excuse nothing.
   std::vector<Record> applied;               ///< The entries of the ledgers, in their order.
   std::vector<Sighting> sightings;           ///< One for each id and lock.
   std::vector<Record> surveys;               ///< In the order of their times.
