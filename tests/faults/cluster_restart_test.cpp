@@ -44,6 +44,7 @@ TEST_F(RestartedMaster, HasAllItsLocksChecked) {
     locks.emplace_back(client, std::to_string(i), losses.lost_from(renewed_for(1h))).lock();
   restart();
   EXPECT_TRUE(eventually([&] { return losses.count() == locks.size(); }));
+  EXPECT_LT(master.redis().calls_of("eval"), 32) << "a batch was sent again after NOSCRIPT";
 }
 
 }  // namespace

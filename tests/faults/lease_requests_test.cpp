@@ -1,52 +1,13 @@
 // Requests that set a lease, if they are slow, are sent together, or compete with each other.
 
 #include <array>
-#include <deque>
 
-#include <redis_lock/detail/client/client_state.hpp>
-#include <redis_lock/detail/lock/single_server.hpp>
-
+#include "renewed_on_demand.hpp"
 #include "role_fault.hpp"
 #include "support/await_sleep.hpp"
 
 namespace redis_lock_test {
 namespace {
-
-/// Locks of one Client with long leases, which are renewed when the test says so.
-class RenewedOnDemand {
- public:
-  using State = redis_lock::detail::LockState<redis_lock::detail::SingleServer>;
-
-  explicit RenewedOnDemand(const std::string& uri)
-      : client_(
-            std::make_shared<redis_lock::detail::ClientState>(redis_lock::Endpoint::parse(uri))) {}
-  ~RenewedOnDemand() {
-    for (auto& lock : locks_) lock.close();
-  }
-
-  State& acquire(const std::string& name, milliseconds lease) {
-    using redis_lock::detail::never;
-    auto& lock = locks_.emplace_back(redis_lock::detail::BackendArguments{client_}, name,
-                                     renewed_for(lease));
-    EXPECT_TRUE(lock.acquire("lock", never, never));
-    return lock;
-  }
-  void start_renewal() { client_->renewer()->check_all_leases(); }
-  /// Renews all locks in one batch, and waits until each lock is renewed or lost.
-  void renew() {
-    std::vector<redis_lock::detail::Time> ends;
-    for (const auto& lock : locks_) ends.push_back(lock.latest_lease()->owned_until());
-    start_renewal();
-    for (std::size_t i = 0; i < locks_.size(); ++i) {
-      const auto lease = locks_[i].latest_lease();
-      EXPECT_TRUE(eventually([&] { return lease->is_lost() || lease->owned_until() != ends[i]; }));
-    }
-  }
-
- private:
-  const std::shared_ptr<redis_lock::detail::ClientState> client_;
-  std::deque<State> locks_;
-};
 
 class LeaseRequests : public OnOwnServer {
  protected:

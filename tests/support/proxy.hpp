@@ -31,6 +31,15 @@ enum class Fault {
   cut_reply              ///< it runs; half of the reply comes, then the connection is closed
 };
 
+/// What a Proxy does with one command. By default, it passes on the command and its reply.
+struct Treatment {
+  std::optional<Fault> fault{};
+  /// The bytes that the proxy replies itself. The server then does not get the command.
+  std::optional<std::string> own_reply{};
+  /// Whether the command is held on its way to the server, as by Proxy::hold().
+  bool is_held = false;
+};
+
 /// A relay between a client and a real server, which breaks what a test wants broken. Commands and
 /// replies are matched in order, so that a fault meets one command of a pipeline and no other.
 /// All members may be called from any thread.
@@ -60,6 +69,10 @@ class Proxy : public Service {
       for (int i = 0; i < times; ++i) faults_.push_back({command, fault, i == 0 ? spared : 0});
     });
   }
+
+  /// Lets `choose` decide what happens to each further command. It runs on the proxy's thread, and
+  /// must not call the proxy.
+  void intercept(const std::function<Treatment(const Command&)>& choose) { set(choose_, choose); }
 
   /// Injected faults that have not met their command yet.
   [[nodiscard]] std::size_t faults_left() const {
@@ -181,11 +194,6 @@ class Proxy : public Service {
     Fault fault;
     int spared;
   };
-  /// A command whose reply has not been passed on yet.
-  struct Pending {
-    std::optional<Fault> fault;
-    std::optional<std::string> own_reply;  ///< instead of the server, which has not seen it
-  };
   struct Late {
     Clock::time_point due;
     std::string bytes;
@@ -195,9 +203,9 @@ class Proxy : public Service {
     std::unique_ptr<Encryption> encryption;    ///< null if the client uses no TLS
     std::string requests, to_server, replies;  ///< unread, unsent, unread
     std::deque<Late> to_client;
-    std::deque<Pending> pending;
-    std::string refusal;  ///< the reply to every command, unless it is empty
-    bool held = false;    ///< the server hears no more for now
+    std::deque<Treatment> pending;  ///< of the commands whose replies have not been passed on
+    std::string refusal;            ///< the reply to every command, unless it is empty
+    bool held = false;              ///< the server hears no more for now
     Clock::time_point held_until = Clock::time_point::max();
     bool gone = false;     ///< the client has hung up; what it has sent goes on
     bool stalled = false;  ///< the client hears no more
@@ -335,18 +343,19 @@ class Proxy : public Service {
         link.held = true;
         link.held_until = Clock::now() + late_by_;
       }
-      const auto fault = take_fault(name);
-      if (fault == Fault::lose_request) {
+      auto pending = choose_ ? choose_(*command) : Treatment{};
+      if (pending.is_held) link.held = true;
+      if (!pending.fault) pending.fault = take_fault(name);
+      if (pending.fault == Fault::lose_request) {
         link.closing = true;
         return;
       }
-      Pending pending{fault, std::nullopt};
       if (!link.refusal.empty()) {
         pending.own_reply = link.refusal;
       } else if (old_server_ && name == "BLPOP" &&
                  command->back().find_first_not_of("0123456789") != std::string::npos) {
         pending.own_reply = "-ERR timeout is not an integer or out of range\r\n";
-      } else {
+      } else if (!pending.own_reply) {
         if (name == "EVAL") command->at(1).insert(0, script_prologue_);
         link.to_server += encode(*command);
       }
@@ -415,6 +424,7 @@ class Proxy : public Service {
   MakeEncryption make_encryption_;  // null without TLS
   std::list<Link> links_;
   std::deque<PlannedFault> faults_;
+  std::function<Treatment(const Command&)> choose_;  // null unless intercept() was called
   std::map<std::string, int> seen_;
   int round_trips_ = 0;
   std::vector<Command> commands_;

@@ -48,15 +48,17 @@ class PacedChecks : public ::testing::Test {
     auto lease = std::make_shared<Lease>(10h);
     lease->dispatcher =
         std::make_shared<EventDispatcher>(std::make_shared<Counters>(), "name", Options{});
-    lease->end.on_granted(Time::clock::now() - age, 10h);
+    lease->held_since = Time::clock::now() - age;
+    lease->end.on_granted(lease->held_since, 10h);
     if (is_renewed) lease->stop_renewing_at = never;
     return lease;
   }
-  /// Tracks `count` leases, and returns them in the order of their ends. Every other one is fixed.
+  /// Tracks `count` leases, and returns them with the latest acquisition first. Every other one
+  /// is fixed.
   Leases track(int count, Slot slot = 0) {
     Leases leases;
     for (int i = 0; i < count; ++i) {
-      leases.push_back(make_lease(1h - i * 1s, i % 2 == 0));
+      leases.push_back(make_lease(1h + i * 1s, i % 2 == 0));
       leases.back()->slot = slot;
       renewer->track_lease(leases.back());
     }
@@ -86,7 +88,7 @@ class PacedChecks : public ::testing::Test {
                      [](Slot slot) { return Address{"", slot}; }});
 };
 
-TEST_F(PacedChecks, Take64LeasesForEachReplyTheEarliestFirst) {
+TEST_F(PacedChecks, Take64LeasesForEachReplyTheLatestAcquisitionFirst) {
   const auto leases = track(150);
   renewer->check_all_leases();
   EXPECT_THAT(send(), are_those_of(leases, 0, 64));
@@ -96,6 +98,17 @@ TEST_F(PacedChecks, Take64LeasesForEachReplyTheEarliestFirst) {
   EXPECT_THAT(send(), are_those_of(leases, 128, 150));
   batches.back()->advance();
   EXPECT_TRUE(send().empty());
+}
+
+TEST_F(PacedChecks, PutANewLockBeforeOldLocksThatHaveJustBeenRenewed) {
+  const auto leases = track(100);
+  for (const auto& old : Leases{leases.begin() + 1, leases.end()}) {
+    const PauseRenewal pause{renewer.get(), old};
+    old->end.on_renewal_sent(Time::clock::now(), 10h);
+    old->end.on_confirmed();
+  }
+  renewer->check_all_leases();
+  EXPECT_THAT(send(), are_those_of(leases, 0, 64));
 }
 
 TEST_F(PacedChecks, RepeatAFailedBatchBeforeTheNext) {
