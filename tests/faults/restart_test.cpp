@@ -75,6 +75,63 @@ TEST_F(ErasedHolder, WakesAWaiterWithAReleaseThatHasFailedDuringTheOutage) {
   expect_entry(has_entered);
 }
 
+TEST_F(ErasedHolder, SendsNoSignalWithinItsMinHold) {
+  HolderAndWaiter both{uri, redis, Role::lock, Role::lock,
+                       with(&Options::min_hold, 30min, leased_for(1h))};
+  server.restart();
+  both.expect_waiter_to_wait();
+  EXPECT_EQ(both.holder.release(), errc::lease_lost);
+  both.expect_waiter_to_wait();
+  redis.command("LPUSH", servers.signal(), 1);
+  both.expect_waiter_to_enter();
+}
+
+TEST_F(ErasedHolder, OnABorrowedConnectionWakesAWaiter) {
+  const auto context = connect_hiredis(for_plain_client(server.endpoint()));
+  Lock holder{context.get(), name, leased_for(1h)};
+  holder.lock();
+  LockActor waiter{role, Client{uri}, name, leased_for(1h)};
+  auto has_entered = waiter.start_try_for(1min);
+  ASSERT_TRUE(servers.are_waiting(1));
+  server.restart();
+  EXPECT_TRUE(servers.are_waiting(1));
+  ASSERT_EQ(redisReconnect(context.get()), REDIS_OK);
+  std::error_code error;
+  holder.unlock(error);
+  EXPECT_EQ(error, errc::lease_lost);
+  expect_entry(has_entered);
+}
+
+// Otherwise a waiter that is paused during that wait would keep the lock for its full lease.
+TEST_F(ErasedHolder, IsAwaitedWithAClaim) {
+  Proxy proxy{server.endpoint()};
+  LockActor waiter{role, Client{proxy.uri("retry_for=1m&command_timeout=1m")}, name,
+                   leased_for(1h)};
+  auto has_entered = start_waiting(waiter);
+  server.restart();
+  EXPECT_TRUE(servers.are_waiting(1));
+  proxy.pause();
+  redis.command("LPUSH", servers.signal(), 1);
+  EXPECT_TRUE(eventually([&] { return redis.exists(key); }));
+  EXPECT_THAT(milliseconds{redis.integer("PTTL", key)}, AllOf(Gt(0ms), Le(soon)));
+  proxy.resume();
+  expect_entry(has_entered);
+  EXPECT_GT(milliseconds{redis.integer("PTTL", key)}, 50min);
+}
+
+TEST_F(ErasedHolder, IsAssumedIfInfoDoesNotMentionAnAof) {
+  Proxy proxy{server.endpoint()};
+  proxy.intercept([](const Command& command) -> Treatment {
+    if (command != Command{"INFO", "persistence"}) return {};
+    return {.own_reply = bulk("# Persistence\r\nloading:0\r\n")};
+  });
+  HolderAndWaiter both{proxy.uri("retry_for=1m"), redis};
+  server.restart();
+  both.expect_waiter_to_wait();
+  EXPECT_EQ(both.holder.release(), errc::lease_lost);
+  both.expect_waiter_to_enter();
+}
+
 TEST_F(ErasedHolder, SendsNoSignalIfAnotherHasTheLock) {
   Lock holder{uri, name, renewed_for(1h)};
   holder.lock();

@@ -2,6 +2,7 @@
 
 #include <chrono>
 #include <string>
+#include <utility>
 
 #include <gtest/gtest.h>
 
@@ -74,9 +75,21 @@ TEST_F(RestartRules, DoNotWaitForAServerWithAnAof) {
   EXPECT_EQ(time_to_wait(), 0s);
 }
 
+TEST_F(RestartRules, WaitForAServerThatDoesNotMentionAnAof) {
+  for (const auto& persistence : {info("loading:0"), string("")}) {
+    replies[1] = persistence;
+    EXPECT_EQ(time_to_wait(), 8s) << persistence.text;
+  }
+}
+
 TEST_F(RestartRules, DoNotWaitIfInfoIsRefused) {
-  replies[0] = error("NOPERM this user has no permissions to run the 'info' command");
-  EXPECT_EQ(time_to_wait(), 0s);
+  const auto refusal = error("NOPERM this user has no permissions to run the 'info' command");
+  const auto server = std::exchange(replies[0], refusal);
+  EXPECT_EQ(time_to_wait(), 0s) << "INFO server";
+  replies[1] = refusal;
+  EXPECT_EQ(time_to_wait(), 0s) << "both sections";
+  replies[0] = server;
+  EXPECT_EQ(time_to_wait(), 0s) << "INFO persistence";
 }
 
 TEST_F(RestartRules, DoNotWaitIfAnyKeyHasSurvived) {
