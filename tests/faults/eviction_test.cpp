@@ -288,7 +288,11 @@ TEST(QuorumEviction, HoldersRarelyAskTheNodeAndJoinItAfterTheRemedy) {
   ASSERT_TRUE(eventually([&] { return errors.count() == 1; }));
   evicting.reset_stats();
   std::this_thread::sleep_for(2500ms);
-  EXPECT_LT(evicting.calls_of("info") + evicting.calls_of("set"), 500);
+  // The process checks the node every 3 s, however many locks it holds. Attempts from before the
+  // node's refusal may still arrive.
+  const auto info_calls = evicting.info_text("cmdstat_info");  // "calls=1,…"; calls() omits INFO
+  EXPECT_LT(info_calls.empty() ? 0 : std::stoi(info_calls.substr(info_calls.find('=') + 1)), 20);
+  EXPECT_LT(evicting.calls_of("set"), 200);
 
   evicting.say("CONFIG SET maxmemory-policy noeviction");
   EXPECT_TRUE(eventually([&] { return evicting.integer("DBSIZE") == 100; }));
