@@ -139,6 +139,32 @@ TEST(GuardedArguments, InAVectorAreNotCopied) {
   const std::vector<std::string> arguments{"large"};
   const StringList parameter{arguments};
   EXPECT_EQ(&parameter.strings(), &arguments);
+  auto modifiable = arguments;
+  EXPECT_EQ(&StringList{modifiable}.strings(), &modifiable);
+  EXPECT_EQ(modifiable, arguments);
+}
+
+// A program may refill a vector that it has moved, and would otherwise send its items again.
+TEST_F(Guarded, EmptiesTheVectorsThatAreMovedIntoAScript) {
+  const auto expect_to_empty = [](const auto& run) {
+    std::vector<std::string> keys{"key"}, arguments{"argument"};
+    EXPECT_EQ(run("return KEYS[1] .. ARGV[1]", std::move(keys), std::move(arguments)).text,
+              "keyargument");
+    EXPECT_THAT(keys, IsEmpty());
+    EXPECT_THAT(arguments, IsEmpty());
+  };
+  const auto expect_both_calls_to_empty = [&](auto&& holder, const std::string& result_key) {
+    using Strings = std::vector<std::string>;
+    const std::lock_guard guard{holder};
+    expect_to_empty([&](const char* script, Strings&& keys, Strings&& arguments) {
+      return holder.guarded_eval(script, std::move(keys), std::move(arguments));
+    });
+    expect_to_empty([&](const char* script, Strings&& keys, Strings&& arguments) {
+      return holder.guarded_once(result_key, 1min, script, std::move(keys), std::move(arguments));
+    });
+  };
+  expect_both_calls_to_empty(lock, data + ":one");
+  expect_both_calls_to_empty(redis_lock::MultiLock{client, {name}}, data + ":several");
 }
 
 TEST_F(Guarded, SetStoresWithOrWithoutExpiry) {
