@@ -90,13 +90,22 @@ class SystemCalls : public OnRedis {
 };
 
 TEST_F(SystemCalls, ExchangeTakesOneSendAndOneReceive) {
-  const int polls_for_each = endpoint.unix_socket.empty() ? 0 : 1;  // where that saves a wake-up
   const auto [locked, unlocked] = count_quick_cycle(*lock);
   EXPECT_EQ(locked.sends, 1);
   EXPECT_EQ(locked.receives, 1);
   EXPECT_EQ(unlocked.sends, 2);
   EXPECT_EQ(unlocked.receives, 2);
-  EXPECT_EQ(unlocked.polls, 2 * polls_for_each);
+  EXPECT_EQ(unlocked.polls, 0);
+}
+
+// The socket of a borrowed context may have no timeout, so recv() alone could block forever.
+TEST_F(SystemCalls, BorrowedContextPollsBeforeEachReceive) {
+  const auto context = connect_hiredis(endpoint);
+  Lock borrowed{context.get(), name, 30s};
+  const auto [locked, unlocked] = count_quick_cycle(borrowed);
+  EXPECT_GE(locked.receives, 1);
+  EXPECT_GE(locked.polls, locked.receives);
+  EXPECT_GE(unlocked.polls, unlocked.receives);
 }
 
 TEST_F(SystemCalls, BorrowedContextSetsNoSocketOption) {
