@@ -26,9 +26,10 @@ std::int64_t offset() {
   static const std::atomic<std::int64_t> none{0};
   const auto* offset = mapped.load();
   if (offset == nullptr) {
-    offset = &none;
     const char* const path = std::getenv("REDIS_LOCK_WALL_CLOCK");
-    const int file = path != nullptr ? ::open(path, O_RDONLY | O_CLOEXEC) : -1;
+    if (path == nullptr) return 0;  // a test may set the variable later
+    offset = &none;
+    const int file = ::open(path, O_RDONLY | O_CLOEXEC);
     if (file >= 0) {
       void* const mapping = ::mmap(nullptr, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
       if (mapping != MAP_FAILED) offset = static_cast<const std::atomic<std::int64_t>*>(mapping);
