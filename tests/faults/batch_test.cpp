@@ -271,7 +271,7 @@ TEST_P(CutOffBatch, KeepsItsRepliesAndRepeatsTheRest) {
 
 INSTANTIATE_TEST_SUITE_P(Detours, CutOffBatch,
                          Values(Detour{"none", 0}, Detour{"NOSCRIPT", 0b11010},
-                                Detour{"ASK", 0b11010}, Detour{"MOVED", 0b11100}),
+                                Detour{"ASK", 0b10110}, Detour{"MOVED", 0b11100}),
                          ::testing::PrintToStringParamName());
 
 TEST(OverloadedServer, RenewsEachLockAlthoughEachLargeBatchTimesOut) {

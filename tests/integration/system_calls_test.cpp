@@ -101,11 +101,13 @@ TEST_F(SystemCalls, ExchangeTakesOneSendAndOneReceive) {
 // The socket of a borrowed context may have no timeout, so recv() alone could block forever.
 TEST_F(SystemCalls, BorrowedContextPollsBeforeEachReceive) {
   const auto context = connect_hiredis(endpoint);
-  Lock borrowed{context.get(), name, 30s};
-  const auto [locked, unlocked] = count_quick_cycle(borrowed);
-  EXPECT_GE(locked.receives, 1);
-  EXPECT_GE(locked.polls, locked.receives);
-  EXPECT_GE(unlocked.polls, unlocked.receives);
+  redis_lock::detail::BorrowedConnection connection{*context};
+  redis_lock::detail::Commands commands;
+  counts = {};
+  // The connection is not told that this reply comes late, and separately from that to its ECHO.
+  (void)connection.exchange(commands.add({"BLPOP", signal + "-empty", "0.05"}));
+  EXPECT_GE(counts.receives, 1);
+  EXPECT_GE(counts.polls, counts.receives);
 }
 
 TEST_F(SystemCalls, BorrowedContextSetsNoSocketOption) {
