@@ -67,26 +67,23 @@ TEST_P(WallClockSteps, DoNotKeepALeaderFromItsNextTerm) {
 
 TEST_P(WallClockSteps, DoNotChangeTheMaxWaitOfACache) {
   redis_lock::Cache cache{client};
-  std::promise<void> has_begun, may_end;
-  auto slow = in_background([&] {
-    return cache.get_or_create(name, 1min, [&] {
-      has_begun.set_value();
-      may_end.get_future().wait();
-      return "slow";
-    });
-  });
-  has_begun.get_future().wait();
-  const Stopwatch watch;
-  // The two callers after the first wait in this process.
-  const auto compute = [&] {
-    return cache.get_or_create(name, 1min, [] { return "own"; }, {}, {.max_wait = 300ms});
+  std::atomic<int> computing{0};
+  std::atomic<bool> may_end{false};
+  const auto get = [&] {
+    const auto create = [&] {
+      ++computing;
+      may_end.wait(false);
+      return "value";
+    };
+    return cache.get_or_create(name, 1min, create, {}, {.max_wait = 300ms});
   };
-  auto second = in_background(compute), third = in_background(compute);
-  EXPECT_EQ(second.wait_for(soon), std::future_status::ready);
-  EXPECT_EQ(third.wait_for(soon), std::future_status::ready);
-  EXPECT_GE(watch.elapsed(), 300ms);
-  may_end.set_value();
-  EXPECT_EQ(second.get(), "own");
+  const Stopwatch watch;
+  const auto callers = {in_background(get), in_background(get), in_background(get)};
+  // Each time that max_wait elapses, one more caller begins to compute.
+  EXPECT_TRUE(eventually([&] { return computing == 3; }));
+  EXPECT_GE(watch.elapsed(), 600ms);
+  may_end = true;
+  may_end.notify_all();
 }
 
 using DeadlineOnTheWallClock = OnRedis;
