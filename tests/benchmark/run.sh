@@ -25,7 +25,7 @@ source tests/support/common.sh
 # line of JSON, as the benchmark programs do.
 time_compilation() {
   local TIMEFORMAT='%U %S' seconds
-  seconds=$({ time g++ -std=c++17 -O2 -I include -c -o /dev/null "${@:2}" 2>&3; } 3>&2 2>&1 |
+  seconds=$({ time g++ -std=c++23 -O2 -I include -c -o /dev/null "${@:2}" 2>&3; } 3>&2 2>&1 |
     awk '{ print $1 + $2 }') || return
   printf '{"figure": "compile_seconds", "case": "%s", "sample": %s}\n' "$1" "$seconds"
 }
@@ -62,8 +62,8 @@ compile_programs() {
 compile_time() {
   local library=$results/library.cpp status=0
   echo '#include <redis_lock/src.hpp>' >"$library"
-  # C++20 and -fPIC, as in the target redis_lock::compiled.
-  time_compilation library -std=c++20 -fPIC -DREDIS_LOCK_SEPARATE_COMPILATION "$library" &
+  # With -fPIC, as in the target redis_lock::compiled.
+  time_compilation library -fPIC -DREDIS_LOCK_SEPARATE_COMPILATION "$library" &
   compile_programs || status=1
   wait $! || status=1
   return $status
@@ -95,6 +95,7 @@ if ((${#parts[@]} == 0)); then
   rm -f "$results"/*.jsonl
 fi
 
+cmake/check_toolchain.sh g++
 install_missing "${test_packages[@]}" libbenchmark-dev python3
 targets=()
 for part in "${parts[@]}"; do

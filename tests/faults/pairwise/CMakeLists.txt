@@ -20,9 +20,6 @@ add_executable(redis_lock_trial ${optional} trial.cpp)
 set_target_properties(redis_lock_trial PROPERTIES OUTPUT_NAME trial)
 target_link_libraries(redis_lock_trial PRIVATE
   redis_lock::compiled_tls redis_lock_warnings redis_lock_test_support ${CMAKE_DL_LIBS})
-if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")  # clang 14 emits invalid assembly for coroutines
-  target_compile_options(redis_lock_trial PRIVATE -fno-sanitize=function)
-endif()
 target_compile_definitions(redis_lock_trial PRIVATE $<$<BOOL:${is_sanitized}>:REDIS_LOCK_SANITIZED>)
 
 if(optional STREQUAL "")
