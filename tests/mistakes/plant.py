@@ -137,8 +137,8 @@ def planted_header(path: str, text: str, mistakes: list[Mistake]) -> str:
             rf'inline const \1 \2 = ::mistakes::script({next(sites)}, \1\3);'), text)
     text = with_switches(text, 0, len(text), [each for each in mistakes if each.path == path])
     if path == COMMANDS:
-        text = insert_after(r'Commands& add\(const std::string_view\* words[^{]*\{',
-                            ' ::mistakes::record_command(words, count);', text)
+        text = insert_after(r'Commands& add\(std::span<const std::string_view> words[^{]*\{',
+                            ' ::mistakes::record_command(words.data(), words.size());', text)
     return text
 
 
