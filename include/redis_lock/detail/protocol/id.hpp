@@ -21,20 +21,16 @@ inline constexpr std::string_view placeholder_suffix{"\x1fkept"};
 /// this mark, so another id that ends in the same way by chance cannot affect mutual exclusion.
 inline constexpr std::string_view borrowed_mark{"b0b0"};
 
-[[nodiscard]] inline bool has_suffix(std::string_view id, std::string_view suffix) {
-  return id.size() >= suffix.size() && id.substr(id.size() - suffix.size()) == suffix;
-}
-
 /// Returns whether `id` ends with placeholder_suffix, which marks a lock that was released but
 /// stays reserved for Options::min_hold.
 [[nodiscard]] inline bool is_placeholder(std::string_view id) {
-  return has_suffix(id, placeholder_suffix);
+  return id.ends_with(placeholder_suffix);
 }
 
 /// Returns whether `id` has the borrowed_mark, or is the placeholder of an id that has it.
 [[nodiscard]] inline bool is_borrowed_id(std::string_view id) {
   if (is_placeholder(id)) id.remove_suffix(placeholder_suffix.size());
-  return has_suffix(id, borrowed_mark);
+  return id.ends_with(borrowed_mark);
 }
 
 /// Returns an id as it is shown to users: without placeholder_suffix, and without the id_separator
