@@ -7,7 +7,6 @@
 #include <memory>
 #include <utility>
 
-#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/detail/base/ownership.hpp>
 #include <redis_lock/detail/base/system.hpp>
 

@@ -27,9 +27,7 @@ class ConditionVariable : private std::condition_variable {
   using std::condition_variable::notify_one;
   using std::condition_variable::wait;
 
-#if defined(_WIN32) || defined(__APPLE__) || defined(REDIS_LOCK_HAS_CLOCK_WAITS)
-  ConditionVariable() = default;
-#else
+#if !defined(_WIN32) && !defined(__APPLE__) && !defined(REDIS_LOCK_HAS_CLOCK_WAITS)
   /// Replaces the native condition variable, whose clock is fixed when it is initialized.
   ConditionVariable() noexcept {
     pthread_condattr_t attributes;
