@@ -33,6 +33,7 @@ class RenewedOnDemand {
   /// Renews all locks in one batch, and waits until each lock is renewed or lost.
   void renew() {
     std::vector<redis_lock::detail::Time> ends;
+    ends.reserve(locks_.size());
     for (const auto& lock : locks_) ends.push_back(lock.latest_lease()->owned_until());
     start_renewal();
     for (std::size_t i = 0; i < locks_.size(); ++i) {
