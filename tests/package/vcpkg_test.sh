@@ -22,6 +22,8 @@ install_port() {
     --overlay-ports="$work/ports" --overlay-ports="$project/cmake/packaging/vcpkg" \
     --downloads-root="$work/downloads" --x-buildtrees-root="$work/buildtrees" \
     --x-packages-root="$work/packages" --x-install-root="$work/installed") 2>&1 | tee "$work/log"
+  # CMake 4 warns about this script of vcpkg 2023 itself (policy CMP0174), whichever port calls it.
+  sed -i '\|^CMake Warning .* at scripts/cmake/vcpkg_find_acquire_program.cmake|,/^This warning is/d' "$work/log"
   ! grep -iE 'warning|problem' "$work/log" || fail "vcpkg has found problems"
 }
 
