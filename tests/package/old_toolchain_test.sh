@@ -11,7 +11,6 @@ source "$(dirname "$0")/checks.sh"
 project=$1 work=$2 compiler=$3
 shift 3
 check=$project/cmake/check_toolchain.sh
-old_headers=$project/tests/package/old_libstdcxx
 
 # stand_in <folder> <program> <command>: writes a program that runs the command.
 stand_in() {
@@ -35,7 +34,7 @@ expect_accepted() {
 }
 
 rm -rf "$work"
-stand_in old_compiler g++ "exec '$compiler' -I '$old_headers' \"\$@\""
+stand_in old_compiler g++ "exec '$compiler' -include '$project/tests/package/old_libstdcxx.inc' \"\$@\""
 stand_in old_cmake cmake 'echo cmake version 4.3.9'
 stand_in later_cmake cmake 'echo cmake version 4.10.0'
 stand_in apt apt-get "touch '$work/installed'; exit 1"
@@ -44,12 +43,10 @@ expect_accepted "$check" "$compiler"
 expect_accepted env PATH="$work/later_cmake:$PATH" "$check" "$compiler"
 expect_one_message "no-such-compiler: not found" "$check" no-such-compiler
 
-# Before libc6-dev is installed, <version> includes a header that does not exist.
-mkdir -p "$work/bare"
-echo '#include <no_such_header.h>' | cat - "$old_headers/version" >"$work/bare/version"
-stand_in bare g++ "exec '$compiler' -I '$work/bare' \"\$@\""
-expect_one_message "g++ 16 or later" "$check" "$work/bare/g++"
-expect_accepted env CXXFLAGS="-include no_such_header.h" "$check" "$compiler"
+# Before libc6-dev is installed, the standard headers include files that do not exist.
+without_libc=(env CXXFLAGS="-include no_such_header.h")
+expect_accepted "${without_libc[@]}" "$check" "$compiler"
+expect_one_message "g++ 16 or later" "${without_libc[@]}" "$check" "$work/old_compiler/g++"
 
 # The scripts run in a copy that CMake cannot configure, so that a missing check cannot start a build.
 copy=$work/copy
