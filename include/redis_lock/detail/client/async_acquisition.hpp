@@ -313,7 +313,7 @@ class AsyncAcquisition final : public Loop::Job,
     ClientState& client = ClientState::of(state.backend);
     Loop& loop = *client.loop();
     std::optional<NonBlockingAcquisition<Backend>> acquiring;  // set in the phase `trying`
-    typename LocalState<Backend>::LeasePtr granted_lease;      // set in the phase `granted`
+    LocalState<Backend>::LeasePtr granted_lease;               // set in the phase `granted`
     Time entered_gate_at{};                                    // when the phase `trying` began
     Time outage_since = never;  // see OperationParameters::outage_since
     /// When the granted lock is released unless the receiver has taken it. It may be `never`.

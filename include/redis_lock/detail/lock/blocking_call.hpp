@@ -39,7 +39,7 @@ namespace redis_lock::detail {
 template <class Backend>
 class BlockingCall : Pinned {
  public:
-  using LeasePtr = typename LocalState<Backend>::LeasePtr;
+  using LeasePtr = LocalState<Backend>::LeasePtr;
 
   /// `operation` is the function name for error messages. `cancellation` may be null.
   BlockingCall(LocalState<Backend>& state, const char* operation, const Deadline& deadline,
