@@ -107,6 +107,7 @@ tidy_text() {
   shift 2
   if [[ $1 == tests/* ]]; then  # these checks give only noise in tests
     checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
+    checks+=,-modernize-use-ranges
   fi
   arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++
     -iquote "${1%/*}" -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"

@@ -25,12 +25,11 @@ namespace redis_lock_test {
   const auto pending = status.find(field);
   if (pending == status.npos) return false;
   const auto signals = std::stoull(status.substr(pending + field.size()), nullptr, 16);
-  return status.find("(stopped)") != status.npos || (signals & (1ULL << (SIGSTOP - 1))) != 0;
+  return status.contains("(stopped)") || (signals & (1ULL << (SIGSTOP - 1))) != 0;
 }
 /// Waits until /proc shows the process in this state, and returns whether it has.
 [[nodiscard]] inline bool reaches_state(int pid, const std::string& state) {
-  return eventually(
-      [&] { return proc_file(pid, "status").find('(' + state + ')') != std::string::npos; });
+  return eventually([&] { return proc_file(pid, "status").contains('(' + state + ')'); });
 }
 [[nodiscard]] inline int parent_of(int pid) {
   const auto stat = proc_file(pid, "stat");

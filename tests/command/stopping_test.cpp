@@ -112,7 +112,7 @@ TEST_F(StoppedJob, EndsItsStepAfterAKillByNameOrByArguments) {
     find_processes();
     std::vector<int> recipients;
     for (const int pid : {supervisor, guardian, script, step}) {
-      if (proc_file(pid, shown_in).find(pattern) != std::string::npos) recipients.push_back(pid);
+      if (proc_file(pid, shown_in).contains(pattern)) recipients.push_back(pid);
     }
     for (const int pid : recipients) ::kill(pid, SIGSTOP);  // none may react before all are killed
     for (const int pid : recipients) ::kill(pid, SIGKILL);

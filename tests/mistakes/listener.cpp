@@ -19,7 +19,7 @@ class Listener : public ::testing::EmptyTestEventListener {
       if (reached[site] != 0) std::cout << ' ' << site;
       reached[site] = 0;
     }
-    std::cout << std::endl;
+    std::cout << '\n' << std::flush;
   }
 };
 

@@ -83,10 +83,10 @@ Script script(std::size_t site, Script original) {
 
 /// Records the scripts that a command of the library runs.
 inline void record_command(const std::string_view* words, std::size_t count) {
-  if (!reached || count < 2 || words[0].substr(0, 4) != "EVAL") return;
+  if (!reached || count < 2 || !words[0].starts_with("EVAL")) return;
   for (std::size_t site = 0; site < script_limit && !scripts[site].text.empty(); ++site) {
     const auto& [text, digest] = scripts[site];
-    if (words[1] == digest || words[1].find(text) != text.npos) reached[site] = 1;
+    if (words[1] == digest || words[1].contains(text)) reached[site] = 1;
   }
 }
 

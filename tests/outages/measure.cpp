@@ -59,11 +59,11 @@ class Caller {
       lock_.emplace(client_.emplace(uri), name, options);
     }
     lock_->lock();
-    if (waits() || call_ == "lock" || call_.rfind("try_", 0) == 0) lock_->unlock();
+    if (waits() || call_ == "lock" || call_.starts_with("try_")) lock_->unlock();
     if (waits()) rival_.emplace(uri, name, redis_lock::Options::fixed_lease(1h)).lock();
   }
 
-  [[nodiscard]] bool waits() const { return call_.rfind("waiting", 0) == 0; }
+  [[nodiscard]] bool waits() const { return call_.starts_with("waiting"); }
 
   /// Makes the call, and prints its line.
   void measure(Clock::time_point outage_at) {

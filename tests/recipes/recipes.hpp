@@ -365,7 +365,7 @@ class Recipes : public ::testing::Test {
     if (const auto rows = query(recipe_.other_rows); rows != other_rows_)
       damage_ = trouble_ + ": the other rows are " + rows;
     for (const auto& key : redis_.command("KEYS", "*").elements) {
-      if (key.text.rfind(key_namespace + ':', 0) != 0)
+      if (!key.text.starts_with(key_namespace + ':'))
         damage_ = trouble_ + ": the key " + key.text + " is outside the namespace";
     }
   }

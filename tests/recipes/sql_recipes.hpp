@@ -121,7 +121,7 @@ inline Recipe scheduler() {
 inline std::string statement_on(const std::string& page, const std::string& beginning) {
   std::ifstream file{PROJECT_FOLDER + page};
   for (std::string text; std::getline(file, text, '`');)
-    if (text.rfind(beginning, 0) == 0) return text;
+    if (text.starts_with(beginning)) return text;
   throw std::runtime_error(page + " has no statement " + beginning);
 }
 

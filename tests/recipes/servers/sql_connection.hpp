@@ -36,6 +36,6 @@ class SqlConnection {
   SqlResult run(const std::string& sql) { return run(sql, {}); }
 };
 
-inline bool is_mariadb(const std::string& address) { return address.rfind("mariadb:", 0) == 0; }
+inline bool is_mariadb(const std::string& address) { return address.starts_with("mariadb:"); }
 
 }  // namespace redis_lock_test
