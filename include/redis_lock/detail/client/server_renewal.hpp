@@ -24,9 +24,9 @@ namespace redis_lock::detail {
 /// Renews a batch of leases on one server, in one write.
 ///
 /// Each result counts as soon as its reply arrives, and a retry sends only the renewals that have
-/// no result yet. After an outage, the overdue renewals of a fleet can keep a server busy for longer
-/// than a timeout. If each batch were then repeated in full, none would finish before its leases
-/// end.
+/// no result yet. After an outage, the overdue renewals of a fleet can keep a server busy for
+/// longer than a timeout. If each batch were then repeated in full, none would finish before its
+/// leases end.
 class ServerRenewal final : public RenewalJob, private BatchDriver {
  public:
   /// Prepares to renew the leases in `batch`, and sends nothing until advance(). `until` is the
