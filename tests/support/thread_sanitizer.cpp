@@ -17,12 +17,11 @@ const char* __tsan_default_suppressions();  // NOLINT
 /// thread. It also sleeps for a second at exit, while threads run whose static locks are destroyed.
 const char* __tsan_default_options() { return "die_after_fork=0:atexit_sleep_ms=0"; }  // NOLINT
 
-/// The timed members of std::timed_mutex call pthread_mutex_clocklock, which clang 14's sanitizer
-/// does not intercept, so it considers the mutex unlocked. The reference count of an exception that
-/// a future passes between threads is inside libstdc++, which is not instrumented. Nor is
-/// libcrypto, which publishes the parsed extensions of a shared certificate with an atomic flag.
+/// The reference count of an exception that a future passes between threads is inside libstdc++,
+/// which is not instrumented. Nor is libcrypto, which publishes the parsed extensions of a shared
+/// certificate with an atomic flag.
 const char* __tsan_default_suppressions() {  // NOLINT
-  return "mutex:std::timed_mutex::unlock\nrace:std::__exception_ptr::exception_ptr::_M_release\n"
+  return "race:std::__exception_ptr::exception_ptr::_M_release\n"
          "called_from_lib:libcrypto.so\n";
 }
 }
