@@ -59,7 +59,7 @@ class ManyLocks : public OnOwnServer {
   /// Frees the reserved connection, and returns the round trips that the next `count` scripts take.
   [[nodiscard]] int round_trips_for_scripts(int count) {
     pool.give_back(std::move(occupied));
-    EXPECT_TRUE(eventually([&] { return proxy.seen("EVALSHA") >= count; }));
+    EXPECT_TRUE(eventually([&] { return proxy.seen("EVALSHA") + proxy.seen("EVAL") >= count; }));
     return proxy.round_trips();
   }
 
