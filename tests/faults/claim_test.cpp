@@ -200,7 +200,7 @@ TEST_F(AwaitedLock, IsNotProbedWheneverAnotherLockExpires) {
 
   const auto sent = proxy.commands();
   const auto probes = std::count_if(sent.begin(), sent.end(), [&](const Command& command) {
-    return command.front() == "EVALSHA" && command.at(3) == key;
+    return command.front().starts_with("EVAL") && command.at(3) == key;
   });
   EXPECT_LE(probes, watch.elapsed() / 2s) << "a routine probe is due about every 3 s";
 }

@@ -146,10 +146,10 @@ TEST(GuardedArguments, InAVectorAreNotCopied) {
 
 // A program may refill a vector that it has moved, and would otherwise send its items again.
 TEST_F(Guarded, EmptiesTheVectorsThatAreMovedIntoAScript) {
-  const auto expect_to_empty = [](const auto& run) {
-    std::vector<std::string> keys{"key"}, arguments{"argument"};
+  const auto expect_to_empty = [this](const auto& run) {
+    std::vector<std::string> keys{data}, arguments{"argument"};
     EXPECT_EQ(run("return KEYS[1] .. ARGV[1]", std::move(keys), std::move(arguments)).text,
-              "keyargument");
+              data + "argument");
     EXPECT_THAT(keys, IsEmpty());
     EXPECT_THAT(arguments, IsEmpty());
   };

@@ -216,15 +216,16 @@ TEST_F(SharedLease, CallbacksMayQueryTheLockDuringItsDestruction) {
   for (const bool reads : {true, false}) {
     std::atomic<bool> is_inside{false}, is_ending{false}, has_asked{false};
     std::optional<SharedLock> ending;
+    const SharedLock* lost = nullptr;  // the optional is already empty during the destruction
     auto options = renewed_for(300ms);
-    options.on_lost = [&, &lost = ending](std::error_code) {
+    options.on_lost = [&](std::error_code) {
       is_inside = true;
       (void)eventually([&] { return is_ending.load(); }, 1s);
       EXPECT_FALSE(lost->owns_lock_shared() || lost->owns_lock());
       has_asked = true;
     };
     options.on_error = [&](const Error&) { is_ending = true; };  // by the destructor's release
-    ending.emplace(client, name, options);
+    lost = &ending.emplace(client, name, options);
     reads ? ending->lock_shared() : ending->lock();
     redis.command("DEL", reads ? shared.readers : shared.gate);
     ASSERT_TRUE(eventually([&] { return is_inside.load(); }));
