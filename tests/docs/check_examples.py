@@ -14,7 +14,8 @@ NEEDS = {'"outside.hpp"': "SQLite", "<asio/": "Asio", "<httplib.h>": "cpp-httpli
 folder = pathlib.Path(sys.argv[1])
 index = (folder / "README.md").read_text(encoding="utf-8")
 build = re.sub(r"#.*", "", (folder / "CMakeLists.txt").read_text(encoding="utf-8"))
-built = " ".join(re.findall(r"(?:redis_lock_(?:example|program)\(|foreach\(recipe IN ITEMS )([^)]*)\)", build))
+lists = r"(?:redis_lock_(?:example|program)\(|foreach\(recipe IN ITEMS )([^)]*)\)"
+built = " ".join(re.findall(lists, build))
 rows = {name: row for row in index.splitlines() if row.startswith("|")
         for name in re.findall(r"\]\(([^)]+)\)", row.split("|")[1])}
 

@@ -151,7 +151,7 @@ class Contention : public BesidePython {
  protected:
   void add(const Options& options) {
     const auto who = "cpp" + std::to_string(processes_.size());
-    processes_.push_back(Child{[=] { return contend(who, options); }});
+    processes_.push_back(Child{[=, this] { return contend(who, options); }});
   }
   void add_python(const std::string& style) {
     const auto who = style + std::to_string(processes_.size());
