@@ -107,7 +107,7 @@ tidy_text() {
   shift 2
   if [[ $1 == tests/* ]]; then  # these checks give only noise in tests
     checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
-    checks+=,-modernize-use-ranges
+    checks+=,-modernize-use-ranges,-modernize-use-std-print
   fi
   arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++
     -iquote "${1%/*}" -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
@@ -148,10 +148,14 @@ for file in "${sources[@]}"; do
 done
 groups=("${files_of[@]}") processors=$(nproc) loops=()
 for ((first = 0; first < processors; ++first)); do
-  for ((index = first; index < ${#groups[@]}; index += processors)); do
-    mapfile -t files < <(printf %s "${groups[index]}")
-    tidy_together "${files[@]}"
-  done &
+  (
+    status=0
+    for ((index = first; index < ${#groups[@]}; index += processors)); do
+      mapfile -t files < <(printf %s "${groups[index]}")
+      tidy_together "${files[@]}" || status=$?
+    done
+    exit $status
+  ) &
   loops+=($!)
 done
 

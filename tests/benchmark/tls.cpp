@@ -82,7 +82,7 @@ class Waiters {
   Waiters(const Waiters&) = delete;
   Waiters& operator=(const Waiters&) = delete;
   /// Frees the locks, so that the threads end.
-  ~Waiters() {
+  ~Waiters() {  // NOLINT(bugprone-exception-escape): a failure must end the benchmark
     const Client plain{redis_lock_test::uri_of(server_.plain_endpoint(), "command_timeout=20s")};
     for (std::size_t i = 0; i < threads_.size(); ++i) (void)Lock{plain, name_of_lock(i)}.reset();
   }
@@ -136,6 +136,7 @@ class RawWaiters {
     constexpr std::size_t thread_count = 8;
     server_.close_connections();
     std::vector<std::future<void>> threads;
+    threads.reserve(thread_count);
     for (std::size_t first = 0; first < thread_count; ++first) {
       threads.push_back(std::async(std::launch::async, [this, first] {
         for (auto i = first; i < waiter_count; i += thread_count)

@@ -63,7 +63,8 @@ class TlsPolicy : public OverTls {
     const auto uri = other.uri(parameters.empty() ? "ca_file=" + authority.ca_file() : parameters);
     const auto command = "OPENSSL_CONF=" + configuration + " " REDIS_LOCK_STATIC_CLIENT " '" + uri +
                          "&connect_timeout=10s&command_timeout=10s' </dev/null";
-    auto* const program = ::popen(command.c_str(), "r");  // NOLINT(cert-env33-c)
+    auto* const program =
+        ::popen(command.c_str(), "r");  // NOLINT(*-command-processor, cert-env33-c)
     std::array<char, 1000> output{};
     std::string error(output.data(), std::fread(output.data(), 1, output.size(), program));
     EXPECT_EQ(::pclose(program) == 0, error.empty());

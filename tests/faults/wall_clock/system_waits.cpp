@@ -3,6 +3,7 @@
 
 #include <chrono>
 #include <cstdio>
+#include <exception>
 #include <mutex>
 #include <thread>
 
@@ -36,11 +37,14 @@ bool fork_guard_gives_up_after_half_a_second() {
 
 }  // namespace
 
-int main() {
+int main() try {
   for (const auto step : {-60s, 60s}) {
     const redis_lock_test::SteppingClock clock{step};
     std::puts(step < 0s ? "The clock is set back" : "The clock is set forward");
     if (!condition_variable_sleeps_until_its_time()) return 1;
     if (!fork_guard_gives_up_after_half_a_second()) return 2;
   }
+} catch (const std::exception& error) {
+  std::puts(error.what());
+  return 3;
 }
