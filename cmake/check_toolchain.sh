@@ -37,7 +37,7 @@ describe() {
 is_compiler_accepted "$@" && is_cmake_accepted && exit
 {
   echo "redis_lock needs CMake $oldest_cmake or later, and g++ 16 or later (or clang 22 or later, with the"
-  echo "libstdc++ of g++ 16 or with libc++ 20). Install them, and put them first in PATH. This system has:"
+  echo "libstdc++ of g++ 16 or with libc++ 20 or later). Install them, and put them first in PATH. This system has:"
   describe "$@"
   describe cmake
 } >&2
