@@ -124,8 +124,17 @@ class LeftBehind : OneLock {
       last = found->second->unlock;
       lease = found->second->longest_lease;
       if (!last->returned) return Time::max();
+      if (may_be_misinformed(*found->second))
+        return expired_by(last->process, last->span.end, lease);
     }
     return may_leave_key(*last) ? expired_by(last->process, last->span.end, lease) : last->span.end;
+  }
+
+  /// During a promotion, the old master can return without its data, and tell a holder that its key
+  /// is gone. That holder sends no release, although the new master has the key. Returns whether
+  /// `hold` was lost, and a promotion came between its acquisition and the report of the loss.
+  [[nodiscard]] bool may_be_misinformed(const Hold& hold) const {
+    return hold.loss && times.forgets.meets({hold.acquisition->span.end, hold.loss->span.end});
   }
 
   std::map<const Operation*, const Hold*> hold_of_;

@@ -87,7 +87,7 @@ inline constexpr std::array fault_kinds{
     FaultKind{"link-lose-reply"},    // a connection is closed after a command has run
     FaultKind{"link-swallow"},       // a command runs, but its open connection stays unresponsive
 
-    // Faults of servers with replicas. A killed server restarts without its data, as a replica.
+    // Faults of servers with replicas. A killed server restarts empty, and becomes a replica.
     FaultKind{"master-kill", FaultKind::starts_replica},  // SIGKILL
     FaultKind{"master-stop"},  // SIGSTOP, which may or may not last until a failover
     FaultKind{"replica-kill", FaultKind::harmless | FaultKind::starts_replica},  // SIGKILL
