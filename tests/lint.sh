@@ -13,8 +13,8 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/support/common.sh
 source tests/support/common.sh
 cmake/check_toolchain.sh g++
-install_missing clang-format-22 clang-tidy-22 libhiredis-dev libasio-dev libgtest-dev libgmock-dev \
-  catch2 libboost-dev libcli11-dev libcpp-httplib-dev libseccomp-dev libsqlite3-dev \
+install_missing clang-22 clang-format-22 clang-tidy-22 libhiredis-dev libasio-dev libgtest-dev \
+  libgmock-dev catch2 libboost-dev libcli11-dev libcpp-httplib-dev libseccomp-dev libsqlite3-dev \
   libpq-dev libmariadb-dev libssl-dev nlohmann-json3-dev mypy flake8 shellcheck
 
 form=(--dry-run -Werror)
@@ -96,6 +96,16 @@ tidy() {
   }
 }
 
+# The files outside include/ see the library as system headers, which the checks skip. Parsing those
+# and GoogleMock would still take most of the time, so they are precompiled.
+with_library=(-isystem include -DREDIS_LOCK_SEPARATE_COMPILATION)
+precompile() {
+  printf '#include <%s>\n' gmock/gmock.h filesystem fstream future random redis_lock/redis_lock.hpp \
+    redis_lock/detail/client/client_state.hpp >"$folder/shared.hpp"
+  tests/support/clang++ -std=c++23 "${with_library[@]}" -DREDIS_LOCK_TLS -fpch-instantiate-templates \
+    -c "$folder/shared.hpp" -o "$folder/shared.pch"
+}
+
 mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' tests | sed 's/\(.*\)=.*/-D\1=""/' | sort -u)
 
 # tidy_text <checks> <text> <file>...: checks a text that contains or includes these files of one
@@ -110,9 +120,9 @@ tidy_text() {
     checks+=,-modernize-use-ranges,-modernize-use-std-print
   fi
   arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++
-    -iquote "${1%/*}" -Iinclude -Itests -DREDIS_LOCK_SEPARATE_COMPILATION "${path_macros[@]}"
+    -iquote "${1%/*}" -Itests "${with_library[@]}" "${path_macros[@]}"
     -isystem /usr/include/postgresql -isystem /usr/include/mariadb)
-  tidy "${arguments[@]}" -DREDIS_LOCK_TLS || return
+  tidy "${arguments[@]}" -DREDIS_LOCK_TLS -include-pch "$folder/shared.pch" || return
   if grep -q REDIS_LOCK_TLS "$@"; then tidy "${arguments[@]}"; fi
 }
 
@@ -137,8 +147,30 @@ tidy_together() {
   return $status
 }
 
-# The files *_test.cpp and *.hpp of a folder form one group, and each other file its own. One loop
-# for each processor runs in the background, while the library's headers are checked.
+# Checks the library's headers. They avoid some range algorithms, because each user's file pays for
+# the concepts of each further type of container.
+tidy_library() {
+  local checks=--checks=-modernize-use-ranges status=0
+  # One file includes every header, so that shared includes are parsed only once. Two headers are left
+  # out: src.hpp needs REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
+  (cd include && find . -name '*.hpp' ! -path ./redis_lock/src.hpp ! -path ./redis_lock/boost_asio.hpp |
+    sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
+  tidy "$checks" --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" \
+    tests/mistakes/listener.cpp -- -Iinclude -DREDIS_LOCK_TLS || status=$?
+  # Only the headers that name REDIS_LOCK_TLS have other code without that macro.
+  grep -rl REDIS_LOCK_TLS include | sort | sed 's|^include/\(.*\)|#include <\1>|' >"$folder/without_tls.cpp"
+  tidy "$checks" "$folder/without_tls.cpp" -- -Iinclude || status=$?
+  return $status
+}
+
+# in_background <command>...: waits for a free processor, and starts the command. A failure leaves the
+# file "failed".
+in_background() {
+  while (($(jobs -pr | wc -l) >= $(nproc))); do wait -n || true; done
+  { "$@" || touch "$folder/failed"; } &
+}
+
+# The files *_test.cpp and *.hpp of a folder form one group, and each other file its own.
 heading "clang-tidy"
 declare -A files_of
 for file in "${sources[@]}"; do
@@ -146,29 +178,12 @@ for file in "${sources[@]}"; do
   if [[ $file == *_test.cpp || $file == *.hpp ]]; then group=${file%/*}; fi
   files_of[$group]+=$file$'\n'
 done
-groups=("${files_of[@]}") processors=$(nproc) loops=()
-for ((first = 0; first < processors; ++first)); do
-  (
-    status=0
-    for ((index = first; index < ${#groups[@]}; index += processors)); do
-      mapfile -t files < <(printf %s "${groups[index]}")
-      tidy_together "${files[@]}" || status=$?
-    done
-    exit $status
-  ) &
-  loops+=($!)
+in_background tidy_library
+precompile
+for group in "${files_of[@]}"; do
+  mapfile -t files < <(printf %s "$group")
+  in_background tidy_together "${files[@]}"
 done
-
-# One file includes every header, so that shared includes are parsed only once. Two headers are left
-# out: src.hpp needs REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
-(cd include && find . -name '*.hpp' ! -path ./redis_lock/src.hpp ! -path ./redis_lock/boost_asio.hpp |
-  sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
-status=0
-tidy --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" tests/mistakes/listener.cpp \
-  -- -Iinclude -DREDIS_LOCK_TLS || status=$?
-# Only the headers that name REDIS_LOCK_TLS have other code without that macro.
-grep -rl REDIS_LOCK_TLS include | sort | sed 's|^include/\(.*\)|#include <\1>|' >"$folder/without_tls.cpp"
-tidy "$folder/without_tls.cpp" -- -Iinclude || status=$?
-for loop in "${loops[@]}"; do wait "$loop" || status=$?; done
-((status == 0))
+wait
+[[ ! -e $folder/failed ]]
 echo "clean"
