@@ -52,7 +52,7 @@ class Database {
     if (sqlite3_get_autocommit(database_)) step();
     sqlite3_stmt* statement = nullptr;
     if (sqlite3_prepare_v2(database_, sql.c_str(), -1, &statement, nullptr) != SQLITE_OK) fail(sql);
-    int place = 0;
+    [[maybe_unused]] int place = 0;
     (bind(statement, ++place, values), ...);
     std::array<std::int64_t, columns> found{};
     for (bool is_first = true; sqlite3_step(statement) == SQLITE_ROW; is_first = false) {
