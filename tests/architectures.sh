@@ -48,7 +48,8 @@ failed=0
 test_architecture() {
   local architecture=$1 triplet=${triplets[$1]} folder=$PWD/build/architectures/$1
   local processor=${triplet%%-*} root=$folder/packages/root example locks=taken row passed broken
-  local compiler=$root/usr/bin/$triplet-g++-16 emulator=("qemu-$processor" -L "$root/usr/$triplet")
+  local compiler=$root/usr/bin/$triplet-g++-16
+  local emulator=("qemu-$processor" -L "$root/usr/$triplet" -E "LD_LIBRARY_PATH=$root/usr/lib/$triplet")
   mkdir -p "$folder"
   heading "$architecture: build"
   if ! build; then
