@@ -27,6 +27,8 @@
 #define require(assertion, label)
 #define verify(assertion)
 
+#include <redis_lock/lock.hpp>
+// The other headers come later: see member_pointers.hpp.
 #include <redis_lock/async.hpp>
 #include <redis_lock/redis_lock.hpp>
 #include <redis_lock/testing.hpp>

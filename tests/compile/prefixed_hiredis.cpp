@@ -13,4 +13,8 @@
 #endif
 #pragma GCC poison sds sdsalloc sdscatlen sdsclear sdsempty sdsfree sdsinclen sdsnewlen sdsrange
 
+#include <redis_lock/client.hpp>
+// The other headers come later: see member_pointers.hpp.
+#include <redis_lock/async.hpp>
 #include <redis_lock/redis_lock.hpp>
+#include <redis_lock/testing.hpp>
