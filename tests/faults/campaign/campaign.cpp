@@ -113,6 +113,7 @@ Bounds bounds_for(const Arguments& arguments) {
     bounds.retry_for = 12s;  // enough for a failover whose first election fails
     bounds.discovery = 4 * bounds.command_timeout;
     bounds.servers = 6;
+    bounds.has_sentinels = arguments.servers == "sentinel";
   }
   if (arguments.servers == "quorum") {
     bounds.servers = 5;

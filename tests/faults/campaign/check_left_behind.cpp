@@ -130,11 +130,13 @@ class LeftBehind : OneLock {
     return may_leave_key(*last) ? expired_by(last->process, last->span.end, lease) : last->span.end;
   }
 
-  /// During a promotion, the old master can return without its data, and tell a holder that its key
-  /// is gone. That holder sends no release, although the new master has the key. Returns whether
-  /// `hold` was lost, and a promotion came between its acquisition and the report of the loss.
+  /// Until the sentinels announce the new master, a killed one that returns without its data tells
+  /// a holder that its key is gone. That holder sends no release, although the new master has the
+  /// key. Returns whether `hold` was lost, and such a kill came before the report of the loss.
   [[nodiscard]] bool may_be_misinformed(const Hold& hold) const {
-    return hold.loss && times.forgets.meets({hold.acquisition->span.end, hold.loss->span.end});
+    if (!bounds.has_sentinels || !hold.loss) return false;
+    const auto is_kill = [](const Fault& fault) { return fault.kind->name == "master-kill"; };
+    return timeline.spans_where(is_kill).meets({hold.acquisition->span.end, hold.loss->span.end});
   }
 
   std::map<const Operation*, const Hold*> hold_of_;

@@ -82,6 +82,7 @@ struct Bounds {
   milliseconds lock{60'000};  ///< The time in which a call without a time limit must get its turn.
   std::uint64_t servers = 1;  ///< How many servers and sentinels a worker may connect to.
   bool is_quorum = false;     ///< Whether each server is a node of a quorum, with its own Client.
+  bool has_sentinels = false;
 
   /// Returns how long a Client may need to give up a connection, and to open a new one.
   [[nodiscard]] milliseconds reconnect() const { return 2 * command_timeout + discovery; }

@@ -195,13 +195,17 @@ INSTANTIATE_TEST_SUITE_P(
         {"LeftBehindMayBeAnAbandonedIdWhoseReleaseAPromotionLost",
          "2 holds 0-2 lease=300000; 1 calls 100-2000 what=try_lock id=other; 1 seen 1500-20000; "
          "promotion 5-50 => left behind; promotion 90-2100 => nothing"},
-        {"LeftBehindMayBeAnIdThatTheOldMasterReportedAsGone",
+        {"LeftBehindMayBeAnIdThatAKilledMasterReportedAsGone",
+         "sentinels; 1 acquires 100-101 lease=300000; 1 unlocks 5000-5001 outcome=lease_lost; "
+         "1 seen 101-30000; master-kill 5-50; promotion 1000-4900 => left behind; "
+         "master-kill 1000-3000 => nothing"},
+        {"LeftBehindIsExcusedByAKilledMasterOnlyWithSentinels",
          "1 acquires 100-101 lease=300000; 1 unlocks 5000-5001 outcome=lease_lost; "
-         "1 seen 101-30000; promotion 5-50; server-empty 200-300 => left behind; "
-         "promotion 1000-4900 => nothing"},
-        {"LeftBehindIsNotExcusedByAPromotionThatTheHolderHasSurvived",
-         "1 acquires 100-101 lease=300000; promotion 1000-4900; 1 unlocks 5000-5001; "
-         "1 seen 101-30000 => left behind"},
+         "1 seen 101-30000; promotion 1000-4900; master-kill 1000-3000 => left behind; "
+         "sentinels => nothing"},
+        {"LeftBehindIsNotExcusedByAKilledMasterIfTheHolderKeepsItsLock",
+         "sentinels; 1 acquires 100-101 lease=300000; promotion 1000-4900; master-kill 1000-3000; "
+         "1 unlocks 5000-5001; 1 seen 101-30000 => left behind"},
         {"LeftBehindIsNotExcusedByAPromotionDuringAnEarlierAcquisition",
          "promotion 90-2100; 1 acquires 100-2000 lease=300000 id=other; 1 unlocks 2200-2210; "
          "1 holds 9000-9100 id=id; 1 seen 9050-60000 => left behind"},

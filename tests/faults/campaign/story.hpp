@@ -68,6 +68,10 @@ class Story {
       bounds_.servers = 5;
       return;
     }
+    if (step.subject == "sentinels") {
+      bounds_.has_sentinels = true;
+      return;
+    }
     if (step.subject == "surveys") return survey(step);
     if (step.verb.empty()) return harm(step);
     const auto range = split(step.subject, "..");
