@@ -6,7 +6,8 @@
 #   tests/lint.sh          reports problems, and changes nothing
 #   tests/lint.sh --fix    corrects the format
 # The script needs no build. On Debian 12, it first installs missing packages (as root, or through
-# sudo). .clang-tidy lists the checks, and explains why some are disabled.
+# sudo). .clang-tidy lists the checks, and explains why some are disabled. This script disables a few
+# more for the tests or for the library.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -154,11 +155,12 @@ tidy_library() {
   # One file includes every header, so that shared includes are parsed only once. Two headers are left
   # out: src.hpp needs REDIS_LOCK_SEPARATE_COMPILATION, and boost_asio.hpp conflicts with asio.hpp.
   (cd include && find . -name '*.hpp' ! -path ./redis_lock/src.hpp ! -path ./redis_lock/boost_asio.hpp |
-    sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp"
+    sort | sed 's|^\./\(.*\)|#include <\1>|') >"$folder/every_header.cpp" || return
   tidy "$checks" --header-filter='include/redis_lock/|tests/mistakes/' "$folder/every_header.cpp" \
     tests/mistakes/listener.cpp -- -Iinclude -DREDIS_LOCK_TLS || status=$?
   # Only the headers that name REDIS_LOCK_TLS have other code without that macro.
-  grep -rl REDIS_LOCK_TLS include | sort | sed 's|^include/\(.*\)|#include <\1>|' >"$folder/without_tls.cpp"
+  grep -rl REDIS_LOCK_TLS include | sort |
+    sed 's|^include/\(.*\)|#include <\1>|' >"$folder/without_tls.cpp" || return
   tidy "$checks" "$folder/without_tls.cpp" -- -Iinclude || status=$?
   return $status
 }
@@ -167,7 +169,7 @@ tidy_library() {
 # file "failed".
 in_background() {
   while (($(jobs -pr | wc -l) >= $(nproc))); do wait -n || true; done
-  { "$@" || touch "$folder/failed"; } &
+  { ("$@") || touch "$folder/failed"; } &
 }
 
 # The files *_test.cpp and *.hpp of a folder form one group, and each other file its own.
