@@ -132,11 +132,12 @@ class LeftBehind : OneLock {
 
   /// Until the sentinels announce the new master, a killed one that returns without its data tells
   /// a holder that its key is gone. That holder sends no release, although the new master has the
-  /// key. Returns whether `hold` was lost, and such a kill came before the report of the loss.
+  /// key. Returns whether such a kill came between the last renewal of `hold` and its loss.
   [[nodiscard]] bool may_be_misinformed(const Hold& hold) const {
     if (!bounds.has_sentinels || !hold.loss) return false;
     const auto is_kill = [](const Fault& fault) { return fault.kind->name == "master-kill"; };
-    return timeline.spans_where(is_kill).meets({hold.acquisition->span.end, hold.loss->span.end});
+    const auto confirmed = std::max(hold.acquisition->span.end, hold.vouched_from);
+    return timeline.spans_where(is_kill).meets({confirmed, hold.loss->span.end});
   }
 
   std::map<const Operation*, const Hold*> hold_of_;

@@ -197,8 +197,9 @@ INSTANTIATE_TEST_SUITE_P(
          "promotion 5-50 => left behind; promotion 90-2100 => nothing"},
         {"LeftBehindMayBeAnIdThatAKilledMasterReportedAsGone",
          "sentinels; 1 acquires 100-101 lease=300000; 1 unlocks 5000-5001 outcome=lease_lost; "
-         "1 seen 101-30000; master-kill 5-50; promotion 1000-4900 => left behind; "
-         "master-kill 1000-3000 => nothing"},
+         "1 seen 101-30000; master-kill 5-50; promotion 1000-4900; "
+         "master-kill 6000-6100 => left behind; master-kill 1000-3000 => nothing; "
+         "1 claims 4000-4900 => left behind"},
         {"LeftBehindIsExcusedByAKilledMasterOnlyWithSentinels",
          "1 acquires 100-101 lease=300000; 1 unlocks 5000-5001 outcome=lease_lost; "
          "1 seen 101-30000; promotion 1000-4900; master-kill 1000-3000 => left behind; "
