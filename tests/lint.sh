@@ -165,11 +165,15 @@ tidy_library() {
   return $status
 }
 
-# in_background <command>...: waits for a free processor, and starts the command. A failure leaves the
-# file "failed".
+# in_background <command>...: waits for a free processor, and starts the command. A file in
+# $unfinished stands for the command until it has succeeded.
+unfinished=$folder/unfinished
+mkdir "$unfinished"
 in_background() {
+  local mark
+  mark=$(mktemp -p "$unfinished")
   while (($(jobs -pr | wc -l) >= $(nproc))); do wait -n || true; done
-  { ("$@") || touch "$folder/failed"; } &
+  { "$@" && rm "$mark"; } &
 }
 
 # The files *_test.cpp and *.hpp of a folder form one group, and each other file its own.
@@ -187,5 +191,5 @@ for group in "${files_of[@]}"; do
   in_background tidy_together "${files[@]}"
 done
 wait
-[[ ! -e $folder/failed ]]
+[[ -z $(ls "$unfinished") ]]
 echo "clean"
