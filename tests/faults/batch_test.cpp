@@ -45,10 +45,8 @@ class RenewalProxies {
     return renewals_;
   }
 
-  void deliver_held() {
-    source_.deliver_held();
-    target_.deliver_held();
-  }
+  /// Lets the renewals pass that the first proxy holds. A batch that they cause stays held.
+  void deliver_first_batch() { source_.deliver_held(); }
   void drop_connections() {
     source_.drop_connections();
     target_.drop_connections();
@@ -56,7 +54,8 @@ class RenewalProxies {
   /// Lets all renewals pass from now on, including those that are held.
   void stop_disturbing() {
     is_disturbing_ = false;
-    deliver_held();
+    source_.deliver_held();
+    target_.deliver_held();
   }
 
  private:
@@ -125,7 +124,7 @@ class InterruptedRenewal {
       holds_.at(batch.at(i)).is_gone = gone[i];
       if (gone[i]) redis_.command("DEL", batch.at(i));
     }
-    proxies_.deliver_held();
+    proxies_.deliver_first_batch();
 
     const auto sent = keys_from(0, sent_count());
     for (std::size_t i = 0; i < cut_; ++i) {
