@@ -165,7 +165,7 @@ fail() {
 # Runs one stage, and adds its results to the totals. The stages valgrind and pairwise do not use
 # ctest, and count as one test each.
 run_stage() {
-  local stage=$1 log=build/$1-tests.log run status=0 more_passed more_failed
+  local stage=$1 log=build/$1-tests.log run status=0 more_passed more_failed name
   local jobs=$waiting_jobs folder=build/$preset
   if [[ $stage == windows ]]; then jobs=$((jobs / 2)); fi  # one wine server handles all tests
   local options=("${in_parts[@]}" -j "$jobs")
@@ -197,6 +197,7 @@ run_stage() {
     passed=$((passed + more_passed))
     failed=$((failed + more_failed))
     ((status == 0)) || broken+=("$stage")
+    while read -r name; do broken+=("$stage: $name"); done < <(failed_within_parts "$log")
   else
     fail "$stage (ctest has printed no summary)"
   fi

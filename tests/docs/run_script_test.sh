@@ -66,5 +66,14 @@ run_ctest build/gcc --preset gcc -R three
 END
 expect 0 "9 passed, 0 failed" valkey
 
+# The summary names the test that has failed within a part.
+write_script tests/matrix.sh <<'END'
+echo "[  FAILED  ] Roles/Suite.Test/lock, where GetParam() = lock (5 ms)"
+echo "0% tests passed, 1 tests failed out of 1"
+exit 1
+END
+expect 1 "0 passed, 1 failed" valkey
+grep -x "failed: valkey: Roles/Suite.Test/lock" output
+
 write_script tests/matrix.sh <<<'echo "no summary"'
 expect 1 "0 passed, 1 failed" valkey
