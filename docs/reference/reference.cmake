@@ -3,8 +3,9 @@
 # link that leads nowhere. redis_lock.tag beside it is for those who link to these pages from their own.
 
 find_package(Doxygen QUIET)
-find_package(Python3 QUIET COMPONENTS Interpreter)
-if(NOT Doxygen_FOUND OR NOT Python3_FOUND)
+find_program(REDIS_LOCK_ANY_PYTHON python3)  # FindPython3 can take seconds in each run of CMake
+mark_as_advanced(REDIS_LOCK_ANY_PYTHON)
+if(NOT Doxygen_FOUND OR NOT REDIS_LOCK_ANY_PYTHON)
   message(STATUS "The reference is not built: it needs Doxygen and Python (Debian: doxygen python3)")
   return()
 endif()
@@ -43,7 +44,7 @@ set(DOXYGEN_IMAGE_PATH ${PROJECT_SOURCE_DIR}/docs)
 set(DOXYGEN_HTML_EXTRA_STYLESHEET ${CMAKE_CURRENT_LIST_DIR}/reference.css)
 # Relative to the working directory: a shell divides the command at the spaces of the path.
 file(RELATIVE_PATH redis_lock_filter ${PROJECT_SOURCE_DIR} ${CMAKE_CURRENT_LIST_DIR}/page.py)
-set(DOXYGEN_FILTER_PATTERNS "\"*.md=${Python3_EXECUTABLE} ${redis_lock_filter}\"")
+set(DOXYGEN_FILTER_PATTERNS "\"*.md=${REDIS_LOCK_ANY_PYTHON} ${redis_lock_filter}\"")
 
 file(GLOB redis_lock_public_headers CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/include/redis_lock/*.hpp)
 file(GLOB redis_lock_pages CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/README.md
