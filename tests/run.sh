@@ -144,6 +144,8 @@ build_all() {
   local preset status
   # Lets malloc() use huge pages, which saves the compilers up to a tenth of their time.
   local -x GLIBC_TUNABLES=${GLIBC_TUNABLES:-glibc.malloc.hugetlb=1}
+  # Ninja would start more compilers than there are processors, and they would evict each other's caches.
+  local -x CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$(nproc)}
   for preset in "${presets[@]}"; do
     SECONDS=0 status=0
     build "$preset" >"build/$preset.log" 2>&1 || status=$?

@@ -29,3 +29,4 @@ foreach(name IN LISTS names)
     LABELS model TIMEOUT 600
     ENVIRONMENT "SPIN=${REDIS_LOCK_SPIN};CC=${REDIS_LOCK_GCC}")
 endforeach()
+redis_lock_busy_tests()
