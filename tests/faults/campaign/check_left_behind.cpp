@@ -135,9 +135,8 @@ class LeftBehind : OneLock {
   /// key. Returns whether such a kill came between the last renewal of `hold` and its loss.
   [[nodiscard]] bool may_be_misinformed(const Hold& hold) const {
     if (!bounds.has_sentinels || !hold.loss) return false;
-    const auto is_kill = [](const Fault& fault) { return fault.kind->name == "master-kill"; };
     const auto confirmed = std::max(hold.acquisition->span.end, hold.vouched_from);
-    return timeline.spans_where(is_kill).meets({confirmed, hold.loss->span.end});
+    return times.empty_masters.meets({confirmed, hold.loss->span.end});
   }
 
   std::map<const Operation*, const Hold*> hold_of_;

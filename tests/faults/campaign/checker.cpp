@@ -147,6 +147,7 @@ FaultTimes::FaultTimes(const Timeline& timeline, const std::string& family, cons
       retried_refusals(timeline.spans_with(FaultKind::retried, family)),
       connection_limits(timeline.spans_with(FaultKind::limits_connections, family)),
       expiry_delays(timeline.spans_with(FaultKind::delays_expiry, family)),
+      empty_masters(timeline.spans_with(FaultKind::empties_master, family)),
       timeline_(timeline),
       bounds_(bounds),
       family_(family) {

@@ -153,6 +153,7 @@ class FaultTimes {
   Spans retried_refusals;   ///< Those refusals whose error the library retries.
   Spans connection_limits;  ///< The faults in which new connections fail at a limit.
   Spans expiry_delays;      ///< The faults that make keys expire late.
+  Spans empty_masters;      ///< The faults in which a master may return without its data.
 
  private:
   /// Returns the times of the faults that can make the calls of the worker `process` fail, except

@@ -40,7 +40,9 @@ struct FaultKind {
     /// waiter that finds the lock free.
     starts_replica = 1U << 12,
     /// A replica has become the master.
-    promotes = 1U << 13
+    promotes = 1U << 13,
+    /// A master may return without its data before the clients know its successor.
+    empties_master = 1U << 14
   };
 
   std::string_view name;
@@ -88,7 +90,7 @@ inline constexpr std::array fault_kinds{
     FaultKind{"link-swallow"},       // a command runs, but its open connection stays unresponsive
 
     // Faults of servers with replicas. A killed server restarts empty, and becomes a replica.
-    FaultKind{"master-kill", FaultKind::starts_replica},  // SIGKILL
+    FaultKind{"master-kill", FaultKind::starts_replica | FaultKind::empties_master},  // SIGKILL
     FaultKind{"master-stop"},  // SIGSTOP, which may or may not last until a failover
     FaultKind{"replica-kill", FaultKind::harmless | FaultKind::starts_replica},  // SIGKILL
     FaultKind{"replica-stop", FaultKind::harmless},                              // SIGSTOP
