@@ -78,9 +78,9 @@ class Child {
   return true;
 }
 
-/// With AddressSanitizer or ThreadSanitizer, waits up to a second until the other threads sleep. In
-/// clang 14, their allocators are not fork-safe: if another thread is allocating during fork(), the
-/// child hangs.
+/// With a sanitizer, waits up to a second until the other threads sleep. The child of a running
+/// process can inherit a locked mutex of ThreadSanitizer, and hang. And LeakSanitizer reports the
+/// memory that only another thread's stack pointed to at the moment of fork().
 inline void let_threads_rest() {
 #if defined(REDIS_LOCK_TEST_WITH_ASAN) || defined(REDIS_LOCK_TEST_WITH_TSAN)
   static_cast<void>(eventually(all_others_sleep, std::chrono::seconds{1}));
