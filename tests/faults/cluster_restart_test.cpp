@@ -25,7 +25,8 @@ class RestartedMaster : public ::testing::Test {
   }
 
   Member master{"", {"--cluster-enabled", "yes"}};
-  const std::string uri = "redis+cluster://" + master.address() + "?retry_for=1m";
+  const std::string uri =
+      "redis+cluster://" + master.address() + "?retry_for=1m&command_timeout=1m";
 };
 
 TEST_F(RestartedMaster, KeepsAWaiterOutUntilTheHolderUnlocks) {

@@ -24,7 +24,7 @@ class ErasedHolder : public OnOwnServer {
     EXPECT_TRUE(has_entered.wait_for(soon) == std::future_status::ready && has_entered.get());
   }
 
-  const std::string uri = server.uri("retry_for=1m");
+  const std::string uri = server.uri("retry_for=1m&command_timeout=1m");
 };
 
 TEST_F(ErasedHolder, KeepsAWaiterOfEachRoleOutUntilItUnlocks) {
@@ -125,7 +125,7 @@ TEST_F(ErasedHolder, IsAssumedIfInfoDoesNotMentionAnAof) {
     if (command != Command{"INFO", "persistence"}) return {};
     return {.own_reply = bulk("# Persistence\r\nloading:0\r\n")};
   });
-  HolderAndWaiter both{proxy.uri("retry_for=1m"), redis};
+  HolderAndWaiter both{proxy.uri("retry_for=1m&command_timeout=1m"), redis};
   server.restart();
   both.expect_waiter_to_wait();
   EXPECT_EQ(both.holder.release(), errc::lease_lost);

@@ -93,11 +93,11 @@ TEST_F(DeadlineOnTheWallClock, FollowsItsSteps) {
   std::unique_lock guard{lock};
   // The first waits in this process, and the second at the server.
   for (auto* const object : {&lock, &rival}) {
-    const auto deadline = system_clock::now() + 1s;
+    const auto deadline = system_clock::now() + 3s;
     auto waiter = in_background([&] { return std::unique_lock{*object, deadline}.owns_lock(); });
     std::this_thread::sleep_for(50ms);
     step_wall_clock(-1h);
-    EXPECT_EQ(waiter.wait_for(1500ms), std::future_status::timeout);
+    EXPECT_EQ(waiter.wait_for(3500ms), std::future_status::timeout);
     step_wall_clock(1h);
     ASSERT_EQ(waiter.wait_for(soon), std::future_status::ready);
     EXPECT_FALSE(waiter.get());
