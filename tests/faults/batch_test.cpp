@@ -45,7 +45,7 @@ class RenewalProxies {
     return renewals_;
   }
 
-  /// Lets the renewals pass that the first proxy holds. A batch that they cause stays held.
+  /// Delivers the renewals that the first proxy holds. The next attempt stays held.
   void deliver_first_batch() { source_.deliver_held(); }
   void drop_connections() {
     source_.drop_connections();

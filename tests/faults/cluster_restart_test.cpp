@@ -25,6 +25,7 @@ class RestartedMaster : public ::testing::Test {
   }
 
   Member master{"", {"--cluster-enabled", "yes"}};
+  // With a shorter timeout, a stall would resend a release, which then reports success.
   const std::string uri =
       "redis+cluster://" + master.address() + "?retry_for=1m&command_timeout=1m";
 };

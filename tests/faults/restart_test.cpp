@@ -24,6 +24,7 @@ class ErasedHolder : public OnOwnServer {
     EXPECT_TRUE(has_entered.wait_for(soon) == std::future_status::ready && has_entered.get());
   }
 
+  // With a shorter timeout, a stall would resend a release, which then reports success.
   const std::string uri = server.uri("retry_for=1m&command_timeout=1m");
 };
 
