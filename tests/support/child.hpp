@@ -78,9 +78,9 @@ class Child {
   return true;
 }
 
-/// With a sanitizer, waits up to a second until the other threads sleep. The child of a running
-/// process can inherit a locked mutex of ThreadSanitizer, and hang. And LeakSanitizer reports the
-/// memory that only another thread's stack pointed to at the moment of fork().
+/// With a sanitizer, waits up to a second until the other threads sleep. If they run during
+/// fork(), the child can inherit a locked mutex of ThreadSanitizer, and hang. LeakSanitizer can
+/// also report memory in the child that only their stacks pointed to.
 inline void let_threads_rest() {
 #if defined(REDIS_LOCK_TEST_WITH_ASAN) || defined(REDIS_LOCK_TEST_WITH_TSAN)
   static_cast<void>(eventually(all_others_sleep, std::chrono::seconds{1}));
