@@ -4,11 +4,10 @@
 #include <cstdint>
 #include <cstdlib>
 #include <functional>
-#include <queue>
+#include <map>
 #include <random>
 #include <stdexcept>
 #include <string>
-#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -47,11 +46,10 @@ class Simulation {
 
   void run_until(Time end) {
     while (!events_.empty() && now_ < end) {
-      const auto event = events_.top();
-      events_.pop();
-      now_ = event.at;
+      const auto event = events_.extract(events_.begin());
+      now_ = Time{Duration{event.key()}};
       ++steps_;
-      event.run();
+      event.mapped()();
     }
   }
 
@@ -71,7 +69,7 @@ class Simulation {
     return Duration{any(least.count(), most.count())};
   }
   void in(Duration time, std::function<void()> run) {
-    events_.push({now_ + time, count_++, std::move(run)});
+    events_.emplace((now_ + time).time_since_epoch().count(), std::move(run));
   }
   [[nodiscard]] static double in_ms(Duration time) {
     return std::chrono::duration<double, std::milli>(time).count();
@@ -84,18 +82,10 @@ class Simulation {
   std::uint64_t steps_ = 0;
 
  private:
-  struct Event {
-    Time at;
-    std::uint64_t order;
-    std::function<void()> run;
-    bool operator<(const Event& other) const {
-      return std::tie(at, order) > std::tie(other.at, other.order);
-    }
-  };
-
   std::mt19937_64 random_;
-  std::priority_queue<Event> events_;
-  std::uint64_t count_ = 0;
+  /// The pending events, by their time and then in the order of in(). The keys are plain numbers,
+  /// because time points compare slowly in a sanitized build.
+  std::multimap<Duration::rep, std::function<void()>> events_;
 };
 
 }  // namespace redis_lock_test
