@@ -9,6 +9,7 @@
 #include <vector>
 
 #include <fcntl.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "child.hpp"
@@ -27,7 +28,9 @@ class Program {
     process_.emplace([&] {
       const int file = ::open(output.c_str(), O_RDWR | O_CREAT | O_APPEND, 0644);
       for (int standard = 0; standard <= 2; ++standard) ::dup2(file, standard);
-      for (int inherited = 3; inherited < 4096; ++inherited) ::close(inherited);
+      if (::syscall(__NR_close_range, 3, ~0U, 0) != 0) {  // before Linux 5.9
+        for (int inherited = 3; inherited < 4096; ++inherited) ::close(inherited);
+      }
       ::execvp(argv.front(), argv.data());
       return 127;
     });
