@@ -10,10 +10,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 least_lines=95
 build=build/coverage
-test_targets=(redis_lock_unit_test redis_lock_integration_test redis_lock_stop_token_test
+test_targets=(redis_lock_unit_test redis_lock_integration_test
   redis_lock_no_thread_test redis_lock_faults_test redis_lock_connect_test redis_lock_suspension_test
-  redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test redis_lock_system_calls_test
-  redis_lock_tls_test)
+  redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test redis_lock_system_calls_test)
 source tests/support/common.sh
 source tests/support/unpack_debian.sh
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the unit tests and those of stop tokens under memcheck. --all adds the other integration tests:
+# Runs the unit tests and those of stop tokens under memcheck. --all adds the other integration
+# tests, except those of TLS:
 #   tests/valgrind.sh [--all]                builds and tests build/gcc
 #   tests/valgrind.sh [--all] build/clang    tests another build folder, without building it
 # A memory error or a leak fails the run. Leaks in forked children are ignored: a child inherits the
@@ -8,16 +9,19 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-test_programs=(unit/redis_lock_unit_test integration/redis_lock_stop_token_test)
-parts=()
+source tests/support/common.sh
+
+# suites_of <file>...: prints a GoogleTest filter for these files of tests/integration.
+suites_of() { (cd tests/integration && sed -nE 's/^TEST(_[FP])?\((\w+),.*/*\2.*/p' "$@") | sort -u | paste -sd :; }
+
+filter=$(suites_of {stop_token,leader,several_locks,two_copies}_test.cpp)
+parts=(0)
 if [[ ${1:-} == --all ]]; then
   shift
-  test_programs+=(integration/redis_lock_integration_test)
+  filter=-$(suites_of tls{,_certificates,_crowd,_policy,_stream}_test.cpp)
   parts=(0 1)
 fi
 build=${1:-build/gcc}
-source tests/support/common.sh
-
 logs=$build/valgrind
 
 # findings <program> <pid>: reports the errors of all processes, and the leaks of the process <pid>.
@@ -55,19 +59,21 @@ export REDIS_LOCK_SEEDS=1  # further seeds of a simulation use memory in the sam
 
 install_missing "${test_packages[@]}" valgrind
 if [[ $build == build/gcc ]]; then
-  build_with_gcc "${test_programs[@]##*/}"
+  build_with_gcc redis_lock_{unit,integration}_test
 fi
 
-heading "valgrind: ${test_programs[*]}"
+heading "valgrind"
 rm -rf "$logs"
 mkdir -p "$logs"
-# Three at a time: the integration tests take longer than the others together, and wait for half of it.
-(for program in unit/redis_lock_unit_test integration/redis_lock_stop_token_test; do check "$program"; done) &
-for part in "${parts[@]}"; do check integration/redis_lock_integration_test $part 2 & done
+# Side by side, because the integration tests wait for half of their time.
+check unit/redis_lock_unit_test &
+for part in "${parts[@]}"; do
+  GTEST_FILTER=$filter check integration/redis_lock_integration_test "$part" ${#parts[@]} &
+done
 wait
 
 failed=0
-for name in redis_lock_unit_test redis_lock_stop_token_test "${parts[@]/#/redis_lock_integration_test-}"; do
+for name in redis_lock_unit_test "${parts[@]/#/redis_lock_integration_test-}"; do
   result=$logs/$name-result
   heading "$name: $(tail -n 1 "$logs/$name-output")"
   if [[ ! -e $result || -s $result ]]; then

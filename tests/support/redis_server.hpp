@@ -36,8 +36,9 @@ inline constexpr auto any_transport = Transport::unix_socket;
 /// ServerProcess. While paused, it accepts connections, but does not reply.
 ///
 /// The environment variable REDIS_LOCK_TEST_SERVER names another program than redis-server. With
-/// REDIS_LOCK_TEST_ACL, endpoint() and uri() name a user of the least rights: see least_rights.hpp.
-/// With REDIS_LOCK_TEST_TLS, they name a port with TLS: see is_tls_forced().
+/// REDIS_LOCK_TEST_ACL, endpoint() and uri() name a user of the least rights, except for
+/// Transport::tls: see least_rights.hpp. With REDIS_LOCK_TEST_TLS, they name a port with TLS: see
+/// is_tls_forced().
 class RedisServer : public ServerProcess {
  public:
   /// `arguments` are passed to the server, for example {"--requirepass", "secret"}. With TLS, they
@@ -47,7 +48,7 @@ class RedisServer : public ServerProcess {
                        std::string password = {}, std::uint16_t port = 0)
       : arguments_(std::move(arguments)), port_(port) {
     endpoint_.password = std::move(password);
-    if (as_least_user() && endpoint_.password.empty()) {
+    if (as_least_user() && endpoint_.password.empty() && transport != Transport::tls) {
       const auto words = words_of_least_user();
       arguments_.insert(arguments_.end(), words.begin(), words.end());
       endpoint_.username = least_user;

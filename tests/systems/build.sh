@@ -60,7 +60,7 @@ build_tests() {
   cmake -B "$folder/project" "${toolchain[@]}" -D CMAKE_EXE_LINKER_FLAGS=-Wl,-z,stack-size=131072 \
     -D REDIS_LOCK_TEST_LINK=redis_lock::compiled -D REDIS_LOCK_EVERY_COMPILER=ON \
     -D REDIS_LOCK_BUILD_EXAMPLES=OFF -D REDIS_LOCK_TEST_INVARIANTS=ON
-  cmake --build "$folder/project" --target redis_lock_{unit,integration,stop_token}_test
+  cmake --build "$folder/project" --target redis_lock_{unit,integration}_test
 }
 
 build_examples() {

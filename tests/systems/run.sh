@@ -11,4 +11,4 @@ build=build/systems/musl/project
 tests=$(for program in "$build"/tests/{unit,integration}/*_test; do "$program" --gtest_list_tests; done)
 leave_out tests/systems/left_out.txt "$tests"
 run_ctest "$build" --test-dir "$build" --build-config Parts --output-on-failure --no-tests=error \
-  --tests-regex '_of_redis_lock_(unit|integration|stop_token)_test$|with_split_replies' "$@"
+  --tests-regex '_of_redis_lock_(unit|integration)_test$|with_split_replies' "$@"
