@@ -98,7 +98,8 @@ tidy() {
 }
 
 # The files outside include/ see the library as system headers, which the checks skip. Parsing those
-# and GoogleMock would still take most of the time, so they are precompiled.
+# and GoogleMock would still take most of the time, so they are precompiled. A text that needs
+# neither does without the precompiled header, which takes seconds to read.
 with_library=(-isystem include -DREDIS_LOCK_SEPARATE_COMPILATION)
 precompile() {
   printf '#include <%s>\n' gmock/gmock.h filesystem fstream future random redis_lock/redis_lock.hpp \
@@ -114,7 +115,7 @@ mapfile -t path_macros < <(grep -rhoE --include=CMakeLists.txt '[A-Z_]+=\\?"' te
 # names REDIS_LOCK_TLS, the text is also checked without that macro. The macros through which CMake
 # passes paths to the tests get empty values.
 tidy_text() {
-  local checks=$1 text=$2 IFS='|' arguments
+  local checks=$1 text=$2 IFS='|' arguments precompiled=()
   shift 2
   if [[ $1 == tests/* ]]; then  # these checks give only noise in tests
     checks+=,-concurrency-mt-unsafe,-cert-err33-c,-modernize-avoid-c-arrays,-modernize-use-nodiscard
@@ -123,7 +124,10 @@ tidy_text() {
   arguments=(--checks="$checks" --header-filter="($*)$" "$text" -- -xc++
     -iquote "${1%/*}" -Itests "${with_library[@]}" "${path_macros[@]}"
     -isystem /usr/include/postgresql -isystem /usr/include/mariadb)
-  tidy "${arguments[@]}" -DREDIS_LOCK_TLS -include-pch "$folder/shared.pch" || return
+  if grep -qE '^#include (<redis_lock/|<g(test|mock)/|")' "$text"; then
+    precompiled=(-include-pch "$folder/shared.pch")
+  fi
+  tidy "${arguments[@]}" -DREDIS_LOCK_TLS "${precompiled[@]}" || return
   if grep -q REDIS_LOCK_TLS "$@"; then tidy "${arguments[@]}"; fi
 }
 
