@@ -11,8 +11,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # The first stages mostly wait, which leaves the processors free to build the later ones. The tests
 # of clang and gcc run compilers themselves, so they come last, when nothing is left to build. The
-# stage gcc includes the tests of quick.
-all_stages=(valkey pairwise databases tsan asan clang gcc)
+# stage gcc includes the tests of quick. The lint runs beside all of them, and is reported last.
+all_stages=(valkey pairwise databases tsan asan clang gcc lint)
 # These stages repeat tests of the others in another environment, and run only if they are named.
 longer_stages=(slow valgrind windows systems asio)
 source tests/support/common.sh
@@ -88,6 +88,7 @@ preset_of() {
 }
 presets=()
 for stage in "${stages[@]}"; do
+  if [[ $stage == lint ]]; then continue; fi  # it needs no build
   preset=$(preset_of "$stage")
   if [[ " ${presets[*]-} " != *" $preset "* ]]; then presets+=("$preset"); fi
 done
@@ -144,12 +145,14 @@ build() {
   }
 }
 
+# Lets malloc() use huge pages, which saves the compilers up to a tenth of their time.
+huge_pages=${GLIBC_TUNABLES:-glibc.malloc.hugetlb=1}
+
 # Builds one preset after the other. For each, it prints the name, the exit status and the seconds
 # that the build took. All but the first are built while tests run, and so get the lowest priority.
 build_all() {
   local preset status
-  # Lets malloc() use huge pages, which saves the compilers up to a tenth of their time.
-  local -x GLIBC_TUNABLES=${GLIBC_TUNABLES:-glibc.malloc.hugetlb=1}
+  local -x GLIBC_TUNABLES=$huge_pages
   # Ninja would start more compilers than there are processors, and they would evict each other's caches.
   local -x CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$(nproc)}
   for preset in "${presets[@]}"; do
@@ -212,10 +215,33 @@ run_stage() {
   times+=("$stage: tested in $SECONDS s")
 }
 
+# Runs the lint in the time that builds and tests leave unused, and prints its exit status.
+lint_when_idle() {
+  local status=0
+  GLIBC_TUNABLES=$huge_pages chrt --idle 0 tests/lint.sh >build/lint.log 2>&1 || status=$?
+  echo $status
+}
+
+# Waits for the end of the lint, which counts as one test.
+report_lint() {
+  local status=
+  heading "lint"
+  SECONDS=0
+  read -r status <&"$lint" || true
+  cat build/lint.log
+  if [[ $status == 0 ]]; then passed=$((passed + 1)); else fail lint; fi
+  times+=("lint: awaited for $SECONDS s")
+}
+
 install_missing "${needed_packages[@]}"
 exec {builds}< <(build_all)
+if [[ " ${stages[*]} " == *" lint "* ]]; then exec {lint}< <(lint_when_idle); fi
 declare -A built
 for stage in "${stages[@]}"; do
+  if [[ $stage == lint ]]; then
+    report_lint
+    continue
+  fi
   preset=$(preset_of "$stage")
   heading "$stage: build, with the log build/$preset.log"
   while [[ -z ${built[$preset]-} ]] && read -r name status seconds <&"$builds"; do

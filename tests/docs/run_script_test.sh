@@ -75,5 +75,12 @@ END
 expect 1 "0 passed, 1 failed" valkey
 grep -x "failed: valkey: Roles/Suite.Test/lock" output
 
+# The lint counts as one test, and its findings are shown.
+write_script tests/lint.sh <<<'exit 0'
+expect 0 "10 passed, 0 failed" quick lint
+write_script tests/lint.sh <<<'echo "a finding"; exit 1'
+expect 1 "0 passed, 1 failed" lint
+grep -x "a finding" output
+
 write_script tests/matrix.sh <<<'echo "no summary"'
 expect 1 "0 passed, 1 failed" valkey
