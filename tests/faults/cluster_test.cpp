@@ -161,13 +161,14 @@ TEST_F(OnCluster, KeysThatBelongTogetherAreOnOneMaster) {
 }
 
 TEST_F(OnCluster, LocksAreListedAndResetInBatches) {
+  const Client patient{fleet().uri("command_timeout=20s")};  // a late reply would spoil the counts
   const auto options = apart();
   const auto foreign = options.key_prefix + "without a hash tag";
   ASSERT_EQ(fleet().redis(foreign).string("SET", foreign, "x"), "OK");
   std::vector<std::string> names{"plain", "a}b", "{}", "{}c", "x{y", "{tag}more", "{t}{u}"};
   while (names.size() < 600) names.push_back(std::to_string(names.size()));
   std::deque<Lock> locks;
-  for (const auto& one : names) locks.emplace_back(client, one, options).lock();
+  for (const auto& one : names) locks.emplace_back(patient, one, options).lock();
   const auto reads = [] {
     long long all = 0;
     for (const auto master : fleet().masters())
@@ -176,12 +177,12 @@ TEST_F(OnCluster, LocksAreListedAndResetInBatches) {
   };
   constexpr auto most = 100;  // instead of two for each lock
   const auto at_first = reads();
-  EXPECT_THAT(listed(client, options.key_prefix), ::testing::UnorderedElementsAreArray(names));
+  EXPECT_THAT(listed(patient, options.key_prefix), ::testing::UnorderedElementsAreArray(names));
   const auto when_listed = reads();
   EXPECT_LT(when_listed - at_first, most);
-  EXPECT_EQ(reset_all(client, options.key_prefix, options.signal_prefix), names.size());
+  EXPECT_EQ(reset_all(patient, options.key_prefix, options.signal_prefix), names.size());
   EXPECT_LT(reads() - when_listed, most);
-  EXPECT_EQ(reset_all(client, options.key_prefix, options.signal_prefix), 0U);
+  EXPECT_EQ(reset_all(patient, options.key_prefix, options.signal_prefix), 0U);
   EXPECT_EQ(value_of(foreign), "x");
 }
 

@@ -62,13 +62,17 @@ TEST_F(AForkedChild, DoesNotHoldWhatItsParentHolds) {
 
 TEST_F(AForkedChild, ThatExitsNormallyReleasesNothingOfItsParent) {
   // Static, so that exit() in the child destroys them, as the end of main() would.
-  static const Client its_client{test_uri()};
-  static Lock lock{its_client, unique_name(), renewed_for(3s)};
-  lock.lock();
+  static std::optional<Client> its_client;
+  static std::optional<Lock> lock;
+  lock.emplace(its_client.emplace(test_uri()), unique_name(), renewed_for(3s));
+  lock->lock();
   Child child{[]() -> int { std::exit(0); }};
   EXPECT_EQ(child.exit_code(), 0);
-  EXPECT_EQ(lock.owner(), lock.id());
-  lock.unlock();
+  EXPECT_EQ(lock->owner(), lock->id());
+  lock->unlock();
+  // Ends the Client's thread. In the child of a later test, its memory would look like a leak.
+  lock.reset();
+  its_client.reset();
 }
 
 TEST_F(AForkedChild, LocksWithItsParentsClientAndLock) {
