@@ -42,15 +42,15 @@ class ConditionVariable : private std::condition_variable {
   /// Waits until notified, but for no longer than `duration`, which must not be negative, and must
   /// fit into a time_t. May wake spuriously.
   void wait_at_most(std::unique_lock<std::mutex>& guard, std::chrono::nanoseconds duration) {
-#if defined(_WIN32) && !defined(WIN_PTHREADS_H)
+#if defined(REDIS_LOCK_HAS_CLOCK_WAITS)
+    const auto end = system::monotonic_time_after(duration);
+    ::pthread_cond_clockwait(native_handle(), guard.mutex()->native_handle(), CLOCK_MONOTONIC,
+                             &end);
+#elif defined(_WIN32) && !defined(WIN_PTHREADS_H)
     (void)wait_for(guard, duration);  // Windows itself takes only relative timeouts
 #elif defined(_WIN32) || defined(__APPLE__)
     const auto timeout = system::to_timespec(duration);
     ::pthread_cond_timedwait_relative_np(native_handle(), guard.mutex()->native_handle(), &timeout);
-#elif defined(REDIS_LOCK_HAS_CLOCK_WAITS)
-    const auto end = system::monotonic_time_after(duration);
-    ::pthread_cond_clockwait(native_handle(), guard.mutex()->native_handle(), CLOCK_MONOTONIC,
-                             &end);
 #else
     const auto end = system::monotonic_time_after(duration);
     ::pthread_cond_timedwait(native_handle(), guard.mutex()->native_handle(), &end);
