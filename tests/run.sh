@@ -222,12 +222,12 @@ lint_when_idle() {
   echo $status
 }
 
-# Waits for the end of the lint, which counts as one test.
+# Waits up to 40 minutes for the end of the lint, which counts as one test.
 report_lint() {
   local status=
   heading "lint"
   SECONDS=0
-  read -r status <&"$lint" || true
+  read -r -t 2400 status <&"$lint" || true
   cat build/lint.log
   if [[ $status == 0 ]]; then passed=$((passed + 1)); else fail lint; fi
   times+=("lint: awaited for $SECONDS s")
