@@ -126,13 +126,12 @@ build() {
   if [[ $preset == gcc && " ${stages[*]} " == *" databases "* ]]; then
     targets=(--target all redis_lock_databases_test)
   fi
-  local environment=()
   if [[ $preset == gcc ]]; then
     g++ -shared -fPIC tests/support/huge_pages.cpp -o build/huge_pages.so || return
     # LD_PRELOAD cannot hold a path with a space, but LD_LIBRARY_PATH can.
-    environment=("LD_LIBRARY_PATH=$PWD/build${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}" LD_PRELOAD=huge_pages.so)
+    local -x LD_LIBRARY_PATH=$PWD/build${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH} LD_PRELOAD=huge_pages.so
   fi
-  env "${environment[@]}" cmake --build --preset "$preset" "${targets[@]}" || return
+  cmake --build --preset "$preset" "${targets[@]}" || return
   local with_hiredis_1
   case $preset in
     clang) with_hiredis_1=compile/odr ;;
