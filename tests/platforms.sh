@@ -51,6 +51,11 @@ prepare() {
     touch "$folder/made"
   fi
   echo "127.0.0.1 localhost" >"$system/etc/hosts"
+  if [[ $1 == bookworm ]]; then  # it has clang 22 only among its security updates
+    local mirror
+    mirror=$(debian_mirror -security) || return
+    echo "deb $mirror bookworm-security main" >"$system/etc/apt/sources.list.d/security.list"
+  fi
   mkdir -p "$system/srv/project" "$system/srv/build"
   mount -t proc proc "$system/proc"
   mount --bind "$project" "$system/srv/project"

@@ -2,13 +2,13 @@
 # on this machine. Source this file.
 
 # Prints the Debian mirror that this machine uses, however it is configured: apt says where it would fetch the index of
-# "main" from.
+# "main" from. With the argument -security, prints the mirror of the security updates.
 debian_mirror() {
   local codename
   codename=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")
   apt-get update --print-uris |
-    sed -nE "s#^'(.*)/dists/($codename|stable)/main/binary-.*#\\1#p" | sed -n 1p | grep . || {
-    echo "$0: apt has no source for \"$codename main\" that would say which Debian mirror to use" >&2
+    sed -nE "s#^'(.*)/dists/($codename|stable)${1-}/main/binary-.*#\\1#p" | sed -n 1p | grep . || {
+    echo "$0: apt has no source for \"$codename${1-} main\" that would say which Debian mirror to use" >&2
     return 1
   }
 }
