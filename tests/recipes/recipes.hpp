@@ -99,9 +99,12 @@ class Recipes : public ::testing::Test {
     const auto* const timeouts =
         is_stormy_ ? "&command_timeout=2s" : "&command_timeout=1m&connect_timeout=1m";
     const auto uri = proxy_.uri("namespace=" + key_namespace + "&retry_for=1m" + timeouts);
-    std::vector<std::string> words{"env", "STOP_AT=" + std::to_string(stop_at),
+    std::vector<std::string> words{"env",
+                                   "STOP_AT=" + std::to_string(stop_at),
                                    "DATABASE=" + database_.address(),
-                                   database_.program(recipe_.program), uri};
+                                   RECIPES,
+                                   recipe_.program,
+                                   uri};
     const auto& argument = recipe_.arguments.at(host.is_first ? 0 : 1);
     if (!argument.empty()) words.push_back(argument);
     host.start(words, output_file_);

@@ -135,7 +135,7 @@ TEST_F(Recipes, ProgramWithAPoolHoldsTheLockAfterAcquireReturns) {
 TEST_F(Recipes, ProgramWithAPoolLocksOnThePoolsServerAndDatabase) {
   const RedisServer server{Transport::own_address, {"--requirepass", "secret"}, "secret"};
   Program program;
-  program.start({RECIPES "pool", server.uri_as(":secret", "db=2&command_timeout=1m")});
+  program.start({RECIPES, "pool", server.uri_as(":secret", "db=2&command_timeout=1m")});
   ASSERT_TRUE(eventually([&] { return program.has_ended(); }));
   EXPECT_EQ(program.exit()->code, 0);
   Redis redis{redis_lock::Endpoint::parse(server.uri_as(":secret", "db=2"))};

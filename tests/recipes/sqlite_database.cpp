@@ -15,7 +15,6 @@ namespace {
 
 class SqliteDatabase : public TestDatabase {
  public:
-  std::string program(const std::string& name) const override { return RECIPES + name; }
   std::string address() const override { return folder_.path() + "/database"; }
 
   void clear() override { std::filesystem::remove(address()); }

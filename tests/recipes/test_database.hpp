@@ -12,8 +12,6 @@ class TestDatabase {
   TestDatabase& operator=(const TestDatabase&) = delete;
   virtual ~TestDatabase() = default;
 
-  /// Returns the path of a recipe's program that is built for this database.
-  [[nodiscard]] virtual std::string program(const std::string& name) const = 0;
   /// Returns the value of $DATABASE with which a program opens this database.
   [[nodiscard]] virtual std::string address() const = 0;
 

@@ -25,17 +25,14 @@ set_target_properties(redis_lock_sql_connection redis_lock_databases_test PROPER
 target_link_libraries(redis_lock_databases_test PRIVATE ${REDIS_LOCK_TEST_LINK} redis_lock_sql_connection
   redis_lock_warnings redis_lock_test_support GTest::gmock GTest::gtest_main)
 target_compile_definitions(redis_lock_databases_test PRIVATE
-  "RECIPES=\"${CMAKE_CURRENT_BINARY_DIR}/\"" "PROJECT_FOLDER=\"${project_folder}/\""
+  "RECIPES=\"$<TARGET_FILE:redis_lock_server_recipes>\"" "PROJECT_FOLDER=\"${project_folder}/\""
   "INITDB_PROGRAM=\"${REDIS_LOCK_INITDB}\"" "POSTGRES_PROGRAM=\"${REDIS_LOCK_POSTGRES}\""
   "MARIADBD_PROGRAM=\"${REDIS_LOCK_MARIADBD}\"")
 
 # The same sources as for SQLite, but they find the outside.hpp of this folder.
-foreach(name IN LISTS sql_programs)
-  set(target redis_lock_server_recipe_${name})
-  redis_lock_recipe_executable(${target} ${CMAKE_CURRENT_BINARY_DIR}/../${name}.cpp redis_lock_sql_connection)
-  target_include_directories(${target} BEFORE PRIVATE ${CMAKE_CURRENT_SOURCE_DIR})
-  add_dependencies(redis_lock_databases_test ${target})
-endforeach()
+redis_lock_join_recipes(redis_lock_server_recipes redis_lock_sql_connection ${sql_copies})
+target_include_directories(redis_lock_server_recipes BEFORE PRIVATE ${CMAKE_CURRENT_SOURCE_DIR})
+add_dependencies(redis_lock_databases_test redis_lock_server_recipes)
 
 # Each part starts its own server. The timeout allows for REDIS_LOCK_STORMS.
 foreach(product IN ITEMS postgresql mariadb)

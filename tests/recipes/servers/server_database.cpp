@@ -34,7 +34,6 @@ class ServerDatabase : public TestDatabase {
     (void)eventually([&] { return process_.has_ended(); });
   }
 
-  std::string program(const std::string& name) const final { return RECIPES + name; }
   std::string address() const final { return product_ + ':' + folder(); }
 
   std::string query(const std::string& sql) final {
