@@ -102,14 +102,29 @@ class Child {
     pid_ = ::fork();
     if (pid_ < 0) throw std::runtime_error("fork failed");
     if (pid_ > 0) return;
-    ::prctl(PR_SET_PDEATHSIG, SIGKILL);
-    if (::getppid() != owner_) ::_exit(112);
+    end_with_owner();
     try {
       ::_exit(std::forward<Function>(function)());
     } catch (const std::exception& error) {
       std::fprintf(stderr, "child %d: %s\n", static_cast<int>(::getpid()), error.what());
     }
     ::_exit(111);
+  }
+
+  /// Selects the constructor for a child that only makes system calls, the last of which is exec().
+  struct BeforeExec {};
+  /// Like the other constructor, but the child borrows the memory of this process. A copy would
+  /// take a sixth of the time of a sanitized test.
+  template <class Function>
+  Child(BeforeExec, const Function& function) {
+    let_threads_rest();  // ThreadSanitizer turns vfork() into fork()
+    const pid_t pid = ::vfork();
+    if (pid == 0) {
+      end_with_owner();
+      ::_exit(function());
+    }
+    if (pid < 0) throw std::runtime_error("vfork failed");
+    pid_ = pid;
   }
 
   Child(Child&& other) noexcept
@@ -152,6 +167,12 @@ class Child {
   }
 
  private:
+  /// Called in the child, which is then killed when the forking thread ends.
+  void end_with_owner() const {
+    ::prctl(PR_SET_PDEATHSIG, SIGKILL);
+    if (::getppid() != owner_) ::_exit(112);
+  }
+
   std::optional<Exit> poll() {
     int status = 0;
     if (!exit_ && ::waitpid(pid_, &status, WNOHANG) == pid_) {

@@ -25,7 +25,7 @@ class Program {
     std::vector<char*> argv;  // before the fork, as a child must not allocate
     for (auto& word : words) argv.push_back(word.data());
     argv.push_back(nullptr);
-    process_.emplace([&] {
+    process_.emplace(Child::BeforeExec{}, [&] {
       const int file = ::open(output.c_str(), O_RDWR | O_CREAT | O_APPEND, 0644);
       for (int standard = 0; standard <= 2; ++standard) ::dup2(file, standard);
       if (::syscall(__NR_close_range, 3, ~0U, 0) != 0) {  // before Linux 5.9
