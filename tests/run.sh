@@ -9,10 +9,10 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-# The first stages mostly wait, which leaves the processors free to build the later ones. The tests
-# of clang and gcc run compilers themselves, so they come last, when nothing is left to build. The
+# The first stages often wait, which leaves the processors free to build the later ones. The tests of
+# clang keep all processors busy themselves, so they come last, when nothing is left to build. The
 # stage gcc includes the tests of quick. The lint runs beside all of them, and is reported last.
-all_stages=(valkey pairwise databases tsan asan clang gcc lint)
+all_stages=(valkey pairwise databases gcc tsan asan clang lint)
 # These stages repeat tests of the others in another environment, and run only if they are named.
 longer_stages=(slow valgrind windows systems asio)
 source tests/support/common.sh
