@@ -121,9 +121,9 @@ TEST_F(StandardError, GetsAnExpiredFixedLeaseOnlyIfItIsUnlocked) {
       const auto context = connect_hiredis(server.endpoint());
       Lock lock{context.get(), name, expiring_lease};
       lock.lock();
-      const auto threads = threads_of_this_process();
+      const NewThreads threads;
       if (servers.comes_free() && unlocks) lock.unlock();
-      if (threads_of_this_process() != threads) std::abort();
+      if (threads.count() != 0) std::abort();
     });
   };
   expect_one_line(let_expire(true), "auto_renewal is off");

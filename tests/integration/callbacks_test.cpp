@@ -109,7 +109,7 @@ TEST_F(CallbackLifetime, MayEndTheLockAndItsClient) {
   {
     Lock{Client{test_uri()}, name}.lock();
   }  // ThreadSanitizer starts a thread of its own
-  const auto before = threads_of_this_process();
+  const NewThreads threads;
   std::atomic<bool> called_late{false};
   // The event that ends the lock. No lock here is released: then on_lost ends it.
   for (const auto kind : {Event::Kind::renewed, Event::Kind::lost, Event::Kind::released}) {
@@ -144,7 +144,7 @@ TEST_F(CallbackLifetime, MayEndTheLockAndItsClient) {
       ASSERT_TRUE(eventually([&] { return ended.load(); })) << i;
     }
   }
-  EXPECT_TRUE(eventually([&] { return threads_of_this_process() <= before; }));
+  EXPECT_TRUE(eventually([&] { return threads.count() == 0; }));
   EXPECT_FALSE(called_late);
 }
 
@@ -152,18 +152,18 @@ TEST_F(CallbackLifetime, OfAThreadEndsWhenItIsIdle) {
   {
     Lock{Client{test_uri()}, name}.lock();
   }
-  const auto before = threads_of_this_process();
+  const NewThreads threads;
   {
     std::atomic<bool> reported{false};
     const Client own{test_uri()};
     std::deque<Lock> locks;
     for (int i = 0; i < 10; ++i) locks.emplace_back(own, nth(i), reporting_loss(reported)).lock();
-    EXPECT_EQ(threads_of_this_process(), before + 1) << "one renews, and there is nothing to tell";
+    EXPECT_EQ(threads.count(), 1) << "one renews, and there is nothing to tell";
     redis.command("DEL", "lock:" + nth(0));
     ASSERT_TRUE(eventually([&] { return reported.load(); }));
-    EXPECT_TRUE(eventually([&] { return threads_of_this_process() == before + 1; }));
+    EXPECT_TRUE(eventually([&] { return threads.count() == 1; }));
   }
-  EXPECT_EQ(threads_of_this_process(), before);
+  EXPECT_EQ(threads.count(), 0);
 }
 
 TEST_F(CallbackLifetime, OverABorrowedContextMayEndTheLock) {

@@ -157,7 +157,7 @@ TEST_F(OnRedis, ManyWaitsNeedTwoThreads) {
   {
     Lock{Client{test_uri()}, name}.lock();
   }  // ThreadSanitizer starts a thread of its own
-  const auto before = threads_of_this_process();
+  const NewThreads threads;
   constexpr int many = 300;
   const Client own{test_uri()};
   std::deque<Lock> locks;
@@ -167,8 +167,8 @@ TEST_F(OnRedis, ManyWaitsNeedTwoThreads) {
     async_lock(locks.emplace_back(own, each), [](const Error*, const std::unique_lock<Lock>&) {});
   }
   ASSERT_TRUE(are_waiting(many));
-  EXPECT_TRUE(eventually([&] { return threads_of_this_process() == before + 2; }))
-      << threads_of_this_process() - before << ": one for all waits, and one for their callbacks";
+  EXPECT_TRUE(eventually([&] { return threads.count() == 2; }))
+      << threads.count() << ": one for all waits, and one for their callbacks";
 }
 
 TEST_F(WithoutThreads, ReportingALossMayDestroyTheClient) {

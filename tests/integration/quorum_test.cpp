@@ -67,9 +67,9 @@ TEST_F(QuorumLocking, ManyLocksShareConnectionsAndOneThread) {
     locks.back()->lock();
   };
   take();
-  const auto before = threads_of_this_process();
+  const NewThreads threads;
   while (locks.size() < 60) take();
-  EXPECT_LE(threads_of_this_process(), before);
+  EXPECT_TRUE(eventually([&] { return threads.count() == 0; })) << threads.count();
   EXPECT_LE(nodes.sum("connected_clients"), 3 * (1 + 3))
       << "the test's own, and a few of each node";
 }

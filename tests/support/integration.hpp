@@ -104,13 +104,30 @@ void in_threads(int count, const Work& work) {
   for (auto& thread : threads) thread.join();
 }
 
-/// Returns the number of threads that have not ended. Linux may still list a thread after join()
-/// has returned, but has then marked that thread as exiting.
-[[nodiscard]] inline std::ptrdiff_t threads_of_this_process() {
-  const auto has_not_ended = [](const std::filesystem::directory_entry& task) {
+/// Counts the threads that were started after its construction, and have not ended. Threads of
+/// earlier tests, such as those that open a connection, may end at any time.
+class NewThreads {
+ public:
+  [[nodiscard]] int count() const {
+    int count = 0;
+    for (const auto& task : tasks())
+      count += std::find(earlier_.begin(), earlier_.end(), task) == earlier_.end() && runs(task);
+    return count;
+  }
+
+ private:
+  [[nodiscard]] static std::vector<std::string> tasks() {
+    std::vector<std::string> paths;
+    for (const auto& task : std::filesystem::directory_iterator{"/proc/self/task"})
+      paths.push_back(task.path().string());
+    return paths;
+  }
+
+  /// Linux may still list a thread after join() has returned, but has then marked it as exiting.
+  [[nodiscard]] static bool runs(const std::string& task) {
     constexpr unsigned exiting = 4;  // PF_EXITING
     std::string line;
-    std::getline(std::ifstream{task.path() / "stat"}, line);
+    std::getline(std::ifstream{task + "/stat"}, line);
     if (line.empty()) return false;
     // The flags are the seventh field after the name, which is in parentheses.
     std::istringstream fields{line.substr(line.rfind(')') + 1)};
@@ -119,10 +136,10 @@ void in_threads(int count, const Work& work) {
     unsigned flags = 0;
     fields >> flags;
     return (flags & exiting) == 0;
-  };
-  const std::filesystem::directory_iterator tasks{"/proc/self/task"};
-  return std::count_if(begin(tasks), end(tasks), has_not_ended);
-}
+  }
+
+  const std::vector<std::string> earlier_ = tasks();
+};
 
 /// The code of the std::system_error that `function` throws; no error when it throws nothing.
 template <class Function>
