@@ -82,10 +82,15 @@ TEST_P(RoleFairness, IsNotWokenByAWaitThatIsCancelled) {
 
 TEST_P(RoleFairness, WaitContinuesIfItCannotBeMonitored) {
   LockActor dead{role, servers.clients(), name, leased_for(1s)};
-  LockActor user{role, servers.clients(), name, leased_for(600s)};
+  // The waiter reconnects after the lease and its command_timeout. Without allow_eviction, it would
+  // then take the young server for a restarted one, and keep waiting.
+  LockActor user{role, servers.clients("command_timeout=3s&allow_eviction=true"), name,
+                 leased_for(600s)};
   dead.acquire();
   servers.command("CONFIG", "SET", "maxclients", 3);  // with the connection of the test
+  const Stopwatch watch;
   EXPECT_TRUE(user.try_for(patience)) << "nothing signals the end of the lease";
+  EXPECT_LT(watch.elapsed(), patience) << "only the last attempt has found the lock free";
 }
 
 TEST_P(RoleFairness, PausedWaitersAreSkipped) {
