@@ -228,9 +228,12 @@ TEST_F(LazyServer, IsNudgedUntilAllRepliesHaveCome) {
 
 TEST_F(LazyServer, IsNotNudgedWhileItsBlpopLasts) {
   withholds_blpop = true;
-  const Stopwatch watch;
-  EXPECT_TRUE(lock.try_lock_for(1s));
-  EXPECT_GE(watch.elapsed(), 900ms);
+  expect_grant_at_deadline(1s, [&] {
+    const Stopwatch watch;
+    const bool is_granted = lock.try_lock_for(1s);
+    EXPECT_GE(watch.elapsed(), 900ms);
+    return is_granted;
+  });
 }
 
 /// Servers that need a nudge to run the rest of a request, as Valkey 9.1.0 does if the request has

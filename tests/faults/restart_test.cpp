@@ -272,10 +272,12 @@ TEST_F(ErasedHolder, DelaysAWaiterForOneLeaseIfItHasCrashed) {
 }
 
 TEST_F(ErasedHolder, LetsATimedWaitMakeItsLastAttempt) {
-  LockActor waiter{role, Client{uri}, name, leased_for(1h)};
-  auto has_entered = start_waiting(waiter, 3s);
-  server.restart();
-  expect_entry(has_entered);
+  expect_grant_at_deadline(3s, [&] {
+    LockActor waiter{role, Client{uri}, name, leased_for(1h)};
+    auto has_entered = start_waiting(waiter, 3s);
+    server.restart();
+    return has_entered.get();
+  });
 }
 
 TEST_F(ErasedHolder, IsNotAssumedWithAllowEviction) {

@@ -117,10 +117,14 @@ class TimedWait : public OnRedis, public ::testing::WithParamInterface<std::stri
 
   template <class Wait>
   void expect_success_after_del(const Wait& wait) {
-    held_by_somebody();
-    auto deleted = in_background([&] { return are_waiting(1) && redis.integer("DEL", key) == 1; });
-    EXPECT_TRUE(wait());
-    EXPECT_TRUE(deleted.get());
+    expect_grant_at_deadline(limit, [&] {
+      redis.command("SET", key, "somebody", "PX", 60'000);
+      auto deleted =
+          in_background([&] { return are_waiting(1) && redis.integer("DEL", key) == 1; });
+      const bool is_granted = wait();
+      EXPECT_TRUE(deleted.get());
+      return is_granted;
+    });
   }
   template <class L>
   [[nodiscard]] static bool try_within_limit(L&& lock) {
@@ -140,8 +144,10 @@ TEST_P(TimedWait, GetsALockThatWasDeletedWithoutASignal) {
 }
 
 TEST_P(TimedWait, GetsADeletedLockOverABorrowedConnection) {
-  const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
-  expect_success_after_del([&] { return try_within_limit(Lock{context.get(), name, 30s}); });
+  expect_success_after_del([&] {
+    const auto context = connect_hiredis(redis_lock::Endpoint::parse(test_uri()));
+    return try_within_limit(Lock{context.get(), name, 30s});
+  });
 }
 
 TEST_P(TimedWait, GetsTheDeletedLastLockOfAMultiLock) {

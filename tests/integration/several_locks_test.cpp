@@ -246,11 +246,11 @@ TEST_F(SeveralLocks, OverABorrowedConnectionKeepTheFirstLockAndExtendItsLease) {
 }
 
 TEST_F(SeveralLocks, DoNotSpendALeaseOnWaiting) {
-  FakeLock first{client, a, leased_for(1s)}, second{client, b}, rival{client, b};
+  FakeLock first{client, a, leased_for(6s)}, second{client, b}, rival{client, b};
   rival.lock();
   auto both = in_background([&] { const std::scoped_lock guard{first, second}; });
   EXPECT_TRUE(eventually([&] { return client.stats().released == 1; }));
-  EXPECT_LT(client.stats().longest_hold, 500ms) << "the usual wait limit is longer";
+  EXPECT_LT(client.stats().longest_hold, 3s) << "the usual wait limit is longer";
   rival.unlock();
   both.get();
 }

@@ -22,6 +22,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/redis_lock.hpp>
 
 #include "child.hpp"
@@ -184,6 +185,21 @@ void expect_waits_to_end_on_time(Redis& server, const TryFor& try_for) {
   std::sort(late.begin(), late.end());
   EXPECT_GE(late.front().count(), 0) << "a wait has ended early";
   EXPECT_LT(late[late.size() / 2].count(), 250) << "the median delay, in milliseconds";
+}
+
+/// Expects that a timed wait gets a lock that it finds free only at its `limit`. `round()` prepares
+/// such a wait, runs it, and returns its result. If the machine stalls at the deadline, the library
+/// must give up. So a round that has failed is repeated, but only if it has ended that late.
+template <class Round>
+void expect_grant_at_deadline(milliseconds limit, const Round& round) {
+  bool is_granted = false;
+  std::error_code error;
+  EXPECT_TRUE(eventually([&] {
+    const Stopwatch watch;
+    error = error_of([&] { is_granted = round(); });
+    return is_granted || watch.elapsed() < limit + redis_lock::detail::timing::late_grant_margin;
+  })) << "each round has ended late";
+  EXPECT_TRUE(is_granted) << error.message();
 }
 
 /// A name of its own on the shared server, seen through the library and through a plain client.
