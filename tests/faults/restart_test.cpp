@@ -276,6 +276,7 @@ TEST_F(ErasedHolder, LetsATimedWaitMakeItsLastAttempt) {
     LockActor waiter{role, Client{uri}, name, leased_for(1h)};
     auto has_entered = start_waiting(waiter, 3s);
     server.restart();
+    EXPECT_EQ(has_entered.wait_for(soon), std::future_status::ready);
     return has_entered.get();
   });
 }

@@ -113,8 +113,8 @@ class Child {
 
   /// Selects the constructor for a child that only makes system calls, the last of which is exec().
   struct BeforeExec {};
-  /// Like the other constructor, but the child borrows the memory of this process. A copy would
-  /// take a sixth of the time of a sanitized test.
+  /// Runs `function` after vfork(), so it must not allocate, throw or write to memory. Copying the
+  /// address space, as fork() does, would take a sixth of the time of a test under ASan.
   template <class Function>
   Child(BeforeExec, const Function& function) {
     let_threads_rest();  // ThreadSanitizer turns vfork() into fork()

@@ -188,8 +188,10 @@ void expect_waits_to_end_on_time(Redis& server, const TryFor& try_for) {
 }
 
 /// Expects that a timed wait gets a lock that it finds free only at its `limit`. `round()` prepares
-/// such a wait, runs it, and returns its result. If the machine stalls at the deadline, the library
-/// must give up. So a round that has failed is repeated, but only if it has ended that late.
+/// such a wait, runs it, and returns whether it got the lock. It may also fail with an Error.
+///
+/// If the machine stalls at the deadline, the library must give up. So a failed round is repeated,
+/// within `patience`, if it has ended at least late_grant_margin after `limit`.
 template <class Round>
 void expect_grant_at_deadline(milliseconds limit, const Round& round) {
   bool is_granted = false;

@@ -22,7 +22,7 @@ class Program {
   /// Starts the program that the first word names, without the test's open files. Its output is
   /// appended to the file `output`.
   void start(std::vector<std::string> words, const std::string& output = "/dev/null") {
-    std::vector<char*> argv;  // before the fork, as a child must not allocate
+    std::vector<char*> argv;  // here, because the child must not allocate
     for (auto& word : words) argv.push_back(word.data());
     argv.push_back(nullptr);
     process_.emplace(Child::BeforeExec{}, [&] {
