@@ -69,8 +69,7 @@ TEST_F(QuorumLocking, ManyLocksShareConnectionsAndOneThread) {
   take();
   const NewThreads threads;
   while (locks.size() < 60) take();
-  EXPECT_LE(threads.count(), 3) << "one for each node may be opening a connection";
-  EXPECT_TRUE(eventually([&] { return threads.count() == 0; }));
+  EXPECT_EQ(threads.count(), 0);
   EXPECT_LE(nodes.sum("connected_clients"), 3 * (1 + 3))
       << "the test's own, and a few of each node";
 }

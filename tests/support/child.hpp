@@ -113,8 +113,9 @@ class Child {
 
   /// Selects the constructor for a child that only makes system calls, the last of which is exec().
   struct BeforeExec {};
-  /// Runs `function` after vfork(), so it must not allocate, throw or write to memory. Copying the
-  /// address space, as fork() does, would take a sixth of the time of a test under ASan.
+  /// Runs `function` after vfork(), in the memory of this process. So `function` must not allocate,
+  /// throw, or change any variable but its own. With fork(), copying the address space would take a
+  /// sixth of the time of a test under ASan.
   template <class Function>
   Child(BeforeExec, const Function& function) {
     let_threads_rest();  // ThreadSanitizer turns vfork() into fork()

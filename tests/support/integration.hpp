@@ -188,10 +188,10 @@ void expect_waits_to_end_on_time(Redis& server, const TryFor& try_for) {
 }
 
 /// Expects that a timed wait gets a lock that it finds free only at its `limit`. `round()` prepares
-/// such a wait, runs it, and returns whether it got the lock. It may also fail with an Error.
+/// such a wait, runs it, and returns whether it got the lock. A round that throws Error has failed.
 ///
 /// If the machine stalls at the deadline, the library must give up. So a failed round is repeated,
-/// within `patience`, if it has ended at least late_grant_margin after `limit`.
+/// within `patience`, if it has lasted at least `limit` plus late_grant_margin.
 template <class Round>
 void expect_grant_at_deadline(milliseconds limit, const Round& round) {
   bool is_granted = false;
@@ -201,7 +201,7 @@ void expect_grant_at_deadline(milliseconds limit, const Round& round) {
     error = error_of([&] { is_granted = round(); });
     return is_granted || watch.elapsed() < limit + redis_lock::detail::timing::late_grant_margin;
   })) << "each round has ended late";
-  EXPECT_TRUE(is_granted) << error.message();
+  EXPECT_TRUE(is_granted) << (error ? error.message() : "the wait has timed out");
 }
 
 /// A name of its own on the shared server, seen through the library and through a plain client.
