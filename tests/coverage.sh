@@ -10,9 +10,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 least_lines=95
 build=build/coverage
-test_targets=(redis_lock_unit_test redis_lock_integration_test
-  redis_lock_no_thread_test redis_lock_faults_test redis_lock_connect_test redis_lock_suspension_test
-  redis_lock_allocation_test redis_lock_fleet_test redis_lock_conformance_test redis_lock_system_calls_test)
 source tests/support/common.sh
 source tests/support/unpack_debian.sh
 
@@ -28,7 +25,7 @@ cmake -S . -B "$build" -G Ninja -D CMAKE_CXX_COMPILER=g++ -D CMAKE_BUILD_TYPE=De
   -D CMAKE_CXX_FLAGS="--coverage -fprofile-update=atomic -O0" -D CMAKE_CXX_FLAGS_DEBUG= \
   -D CMAKE_EXE_LINKER_FLAGS="-Wl,--wrap=_exit $PWD/$build/coverage_exit.o" -D REDIS_LOCK_BUILD_EXAMPLES=OFF \
   -D REDIS_LOCK_TEST_LINK=redis_lock::tls
-cmake --build "$build" --target "${test_targets[@]}"
+cmake --build "$build" --target redis_lock_{unit,integration,faults,conformance}_tests
 
 heading "Test"
 find "$build" -name '*.gcda' -delete
