@@ -196,6 +196,20 @@ TEST_F(RunCommand, EndsTheCommandWhenItsSlotIsLost) {
   EXPECT_EQ(status_of(child), 75);
 }
 
+TEST_F(RunCommand, KeepsOthersOutUntilItsCommandHasEndedAfterARestart) {
+  RedisServer restarted;
+  Redis its{restarted.uri()};
+  const auto job = "trap 'touch told' TERM; touch ready; until [ -e go ]; do sleep 0.01; done";
+  auto child = start(run({"--grace", "15s"}, job), restarted.uri());
+  ASSERT_TRUE(exists("ready"));
+  restarted.restart();
+  ASSERT_TRUE(exists("told"));
+  EXPECT_TRUE(eventually([&] { return its.exists(key); }));
+  go();
+  EXPECT_EQ(status_of(child), 75);
+  EXPECT_FALSE(its.exists(key));
+}
+
 TEST_F(RunCommand, RefusesInvalidUsesOfSlots) {
   EXPECT_EQ(status_of(run({"--slots", "0"}, "exit 0")), 64);
   EXPECT_EQ(status_of(run({"--slots", "2147483649"}, "exit 0")), 64);

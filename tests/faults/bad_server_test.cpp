@@ -16,7 +16,7 @@ std::string repeated(const std::string& text, int times) {
 }
 
 /// As many replies as a first attempt asks for.
-std::string for_each_command(const std::string& reply) { return repeated(reply, 4); }
+std::string for_each_command(const std::string& reply) { return repeated(reply, 5); }
 
 /// What a peer says to whatever it is asked, and the errors that may be.
 struct Nonsense {

@@ -38,6 +38,13 @@ TEST_F(RestartedMaster, KeepsAWaiterOutUntilTheHolderUnlocks) {
   both.expect_waiter_to_enter();
 }
 
+TEST_F(RestartedMaster, LetsAStandInPrecedeAPoller) {
+  HolderAndPoller both{uri, "job"};
+  master.kill();
+  master.revive();  // it replies CLUSTERDOWN for two seconds
+  both.expect_poller_to_follow_the_unlock();
+}
+
 TEST_F(RestartedMaster, HasAllItsLocksChecked) {
   const Client client{uri};
   RecordedErrors losses;

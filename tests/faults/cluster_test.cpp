@@ -8,6 +8,7 @@
 
 #include "failover.hpp"
 #include "integration/async.hpp"
+#include "restart.hpp"
 #include "support/cluster.hpp"
 
 namespace redis_lock_test {
@@ -701,6 +702,31 @@ TEST_P(MasterInCluster, ThatFailsLosesNoReplicatedLock) {
   ASSERT_NE(fleet().owner_of(key), master);
   all.expect_contest_goes_on();
   all.expect_holder_releases();
+}
+
+TEST_F(OnCluster, StandInPrecedesAPollerAfterACrashOfTheMaster) {
+  const auto master = fleet().owner_of(key);
+  HolderAndPoller both{uri, name};
+  fleet().replicate(master);
+  for (const auto replica : fleet().replicas_of(master)) {
+    auto& redis = fleet().member(replica).redis();
+    redis.say("CONFIG SET replica-read-only no");
+    redis.say("FLUSHALL");  // as if the lock had not been replicated
+    redis.say("CONFIG SET replica-read-only yes");
+  }
+  fleet().member(master).kill();
+  both.expect_poller_to_follow_the_unlock();
+}
+
+TEST_F(OnCluster, SlotThatMovesCausesNoPause) {
+  expect_no_pause([&] {
+    Lock lock{Client{uri}, next_name()};
+    EXPECT_TRUE(lock.try_lock());
+    lock.unlock();
+    const auto slot = fleet().slot_of(key_of(lock.name()));
+    fleet().migrate(slot, fleet().another_master(fleet().owner_of(slot)));
+    return time_of([&] { EXPECT_TRUE(lock.try_lock()); });
+  });
 }
 
 /// Another server gets the address of a master that has failed, and would grant its locks.

@@ -182,7 +182,7 @@ TEST_F(Eviction, IsCheckedOnceForManyLockObjects) {
     }
   };
   const auto began = steady_clock::now();
-  const auto calls = count_info_calls(redis, lock_often);
+  const auto calls = count_info_calls(redis, lock_often) - 1;  // the Client also reads the run_id
   EXPECT_THAT(calls, AllOf(Gt(1), Le(2 * (1 + (steady_clock::now() - began) / 3s))));
 }
 

@@ -134,10 +134,10 @@ TEST_F(ErasedHolder, IsAssumedIfInfoDoesNotMentionAnAof) {
 }
 
 TEST_F(ErasedHolder, SendsNoSignalIfAnotherHasTheLock) {
-  Lock holder{uri, name, renewed_for(1h)};
+  Lock holder{uri, name, leased_for(1h)};  // so that it gets no stand-in
   holder.lock();
   server.restart();
-  ASSERT_TRUE(eventually([&] { return !holder.owns_lock(); }));
+  ASSERT_EQ(error_of([&] { holder.extend(); }), errc::lease_lost);
   servers.block();
   redis.reset_stats();
   holder.unlock();

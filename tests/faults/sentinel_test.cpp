@@ -2,6 +2,7 @@
 
 #include "support/sentinel.hpp"
 #include "failover.hpp"
+#include "restart.hpp"
 #include "support/proxy.hpp"
 
 namespace redis_lock_test {
@@ -164,11 +165,18 @@ TEST_P(MasterOfSentinels, ThatFailsBeforeReplicatingCostsTheLock) {
   EXPECT_EQ(holder.losses().codes(), std::vector{make_error_code(errc::lease_lost)});
   EXPECT_FALSE(holder.lock().owns_lock());
   Lock next{client, name};
-  EXPECT_TRUE(next.try_lock());
+  EXPECT_TRUE(next.try_lock_for(soon)) << "a stand-in ends with the old lease";
   std::error_code error;
   holder.lock().unlock(error);
   EXPECT_EQ(error, errc::lease_lost);
   EXPECT_EQ(fleet().redis().string("GET", key), next.id());
+}
+
+TEST_F(OnSentinels, StandInPrecedesAPollerAfterACrashOfTheMaster) {
+  for (const auto replica : fleet().replicas()) fleet().member(replica).break_replication();
+  HolderAndPoller both{fleet().uri(patient), name};
+  fleet().harm_master(Harm::kill);
+  both.expect_poller_to_follow_the_unlock();
 }
 
 using MasterDemotedBySentinels = OnSentinels;
@@ -251,6 +259,7 @@ TEST_F(ReplacedMaster, CostsAnUnreplicatedLockAtOnce) {
   replace();
   EXPECT_TRUE(eventually([&] { return losses.count() > 0; }));
   EXPECT_EQ(lock.loss_reason(), redis_lock::LossReason::gone);
+  EXPECT_TRUE(eventually([&] { return fleet().redis().exists(key); })) << "its stand-in";
 }
 
 TEST_F(ReplacedMaster, IsAbandonedEvenWithoutPermissionToSubscribe) {

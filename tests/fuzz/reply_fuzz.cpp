@@ -102,6 +102,7 @@ void check_returned(const redisContext& context) {
 struct Link {
   Connection& connection;
   [[nodiscard]] ServerCapabilities& capabilities() const { return connection.capabilities(); }
+  [[nodiscard]] const redis_lock::Address& server() const { return connection.server(); }
   [[nodiscard]] static bool take_was_redirected() { return false; }
   static void set_progress(redis_lock::detail::Progress) {}
   [[nodiscard]] static bool needs_undo() { return false; }

@@ -28,8 +28,8 @@ class BesidePython : public OnRedis {
   }
 
   /// Starts a peer; `words` are its action and the options of this.
-  [[nodiscard]] Child start(const std::string& style, const Words& words) const {
-    const auto uri = test_uri();
+  [[nodiscard]] Child start(const std::string& style, const Words& words,
+                            const std::string& uri = test_uri()) const {
     Words all{
         REDIS_LOCK_PYTHON, REDIS_LOCK_PEER, uri.substr(0, uri.find('?')), name, style, journal};
     all.insert(all.end(), words.begin(), words.end());
@@ -102,6 +102,24 @@ TEST_P(Interop, AnUnlockWakesAPythonWaiter) {
   open_the_gate();
   EXPECT_EQ(waiter.exit_code(), 0);
   EXPECT_TRUE(lock.try_lock());
+}
+
+TEST_P(Interop, APythonWaiterWaitsForAStandInAndIsWokenByItsRelease) {
+  RedisServer server;
+  Redis own{server.endpoint()};
+  Lock lock{server.uri("command_timeout=1m"), name};
+  lock.lock();
+  server.restart();
+  ASSERT_TRUE(eventually([&] { return own.exists(key); }));
+  own.command("SET", journal + ":gate", "open");
+  auto waiter = start(GetParam(), {"hold"}, server.uri());
+  ASSERT_TRUE(eventually([&] { return own.info("blocked_clients") == 1; }));
+  std::error_code error;
+  lock.unlock(error);
+  EXPECT_EQ(error, errc::lease_lost);
+  EXPECT_EQ(waiter.exit_code(), 0);
+  const auto words = own.command("LRANGE", journal, 0, -1).elements;
+  EXPECT_TRUE(std::ranges::contains(words, "signal", &redis_lock::Reply::text));
 }
 
 TEST_P(Interop, AReleaseByPythonWakesAWaiter) {

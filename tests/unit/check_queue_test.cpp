@@ -121,6 +121,25 @@ TEST_F(PacedChecks, RepeatAFailedBatchBeforeTheNext) {
   EXPECT_THAT(sent, are_those_of(leases, 0, 64));
 }
 
+TEST_F(PacedChecks, AreRepeatedSoonerWhileTheServerIsDown) {
+  using Kind = Failure::Kind;
+  for (const auto& [failure, interval] :
+       {std::pair{Failure{errc::connection_failed, "refused", Kind::transient}, 100ms},
+        std::pair{Failure{errc::connection_failed, "full", Kind::connection_limit}, 500ms},
+        std::pair{Failure{errc::server_error, "LOADING", Kind::unavailable}, 500ms}}) {
+    const auto lease = track(1).front();
+    renewer->check_all_leases();
+    const auto before = Time::clock::now();
+    (void)send();
+    const auto sent_by = Time::clock::now();
+    lease->latest_renewal.failure = failure;
+    batches.back()->fail();
+    EXPECT_GE(lease->check_at, before + interval);
+    EXPECT_LE(lease->check_at, sent_by + interval);
+    renewer->untrack_and_wait(*lease);
+  }
+}
+
 TEST_F(PacedChecks, DoNotWaitForAnotherServer) {
   const auto unanswered = track(100, 1);
   const auto leases = track(100, 2);

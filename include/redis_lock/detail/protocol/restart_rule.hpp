@@ -3,16 +3,15 @@
 #include <algorithm>
 #include <chrono>
 #include <cstddef>
-#include <limits>
 #include <optional>
 
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/protocol/acquire_attempt.hpp>
 #include <redis_lock/detail/protocol/commands.hpp>
 #include <redis_lock/detail/protocol/errors.hpp>
-#include <redis_lock/detail/protocol/eviction.hpp>
+#include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/detail/protocol/info.hpp>
 #include <redis_lock/detail/protocol/probe.hpp>
-#include <redis_lock/detail/protocol/slot_map.hpp>
 #include <redis_lock/detail/protocol/timing.hpp>
 #include <redis_lock/reply.hpp>
 
@@ -55,7 +54,8 @@ class RestartRule {
   }
 
   /// Appends the restart check for the lock of `attempt`. It reads the keys with a probe, which
-  /// needs no right that a waiter lacks. Redis before 7.0 takes only one section in each INFO.
+  /// needs no right that a waiter lacks. The probe also writes, and the first reply has the run_id,
+  /// so the check serves the RestartPause too. Redis before 7.0 takes only one section in each INFO.
   static void add_check(Commands& commands, const AcquireAttempt& attempt) {
     const auto& keys = attempt.keys;
     commands.add({"INFO", "server"}).add({"INFO", "persistence"});
@@ -67,7 +67,7 @@ class RestartRule {
 
   /// Returns how much longer to wait, given the `replies` to the restart check. Returns zero if the
   /// next attempt need not wait, as after a refused INFO. Throws Failure if the server cannot read
-  /// its keys yet, for example while it loads a snapshot.
+  /// its keys or accept writes yet, for example while it loads a snapshot.
   [[nodiscard]] milliseconds time_to_wait(const Replies& replies, Time now) const {
     const auto& probe = replies[probe_index];
     if (is_transient_error(probe) && !is_split_keys_error(probe)) throw failure_of(probe);
@@ -85,11 +85,9 @@ class RestartRule {
                                readers_index = 3;
 
   /// Returns whether the reply to INFO shows a server that may have started after the lock was
-  /// found held. Redis subtracts whole seconds, so its uptime can be up to a second too long.
+  /// found held.
   [[nodiscard]] bool may_have_restarted(const Reply& info, Time now) const {
-    constexpr int never_restarted = std::numeric_limits<int>::max();
-    const int uptime = leading_number(info_field(info, "uptime_in_seconds"), never_restarted);
-    return std::chrono::seconds{uptime} < now - found_held_at_ + std::chrono::seconds{1};
+    return uptime_of(info) < now - found_held_at_ + std::chrono::seconds{1};
   }
 
   /// Returns whether the server has replied to INFO without claiming an AOF. Dragonfly, Garnet and
@@ -98,10 +96,13 @@ class RestartRule {
     return !info.is_error() && info_field(info, "aof_enabled") != "1";
   }
 
+  /// Returns whether the lock is free, and has had no holder since the restart. The stand-in of one
+  /// permit does not count, because the holders of the other permits may have none.
   [[nodiscard]] static bool shows_no_holder_or_signal(const Reply& probe) {
+    const auto is_stand_in = [](const auto& id) { return id.text.ends_with(stand_in_mark); };
     const auto result = ProbeResult::parse(probe);
     return result && result->state == ProbeResult::State::free && !result->queue_was_empty &&
-           result->holder_ids->empty();
+           std::ranges::all_of(*result->holder_ids, is_stand_in);
   }
 
   milliseconds longest_wait_;

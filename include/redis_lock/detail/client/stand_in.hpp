@@ -1,0 +1,146 @@
+#pragma once
+
+#include <algorithm>
+#include <atomic>
+#include <optional>
+#include <string>
+
+#include <redis_lock/detail/base/deadline.hpp>
+#include <redis_lock/detail/base/ownership.hpp>
+#include <redis_lock/detail/lock/lease.hpp>
+#include <redis_lock/detail/protocol/commands.hpp>
+#include <redis_lock/detail/protocol/id.hpp>
+#include <redis_lock/detail/protocol/lock_commands.hpp>
+#include <redis_lock/detail/protocol/pending_release.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
+#include <redis_lock/event.hpp>
+
+namespace redis_lock::detail {
+
+/// The key that keeps others out for a holder whose own key a restart or a failover has erased.
+/// This class decides whether, when and for how long that key is set. It does no I/O, and does not
+/// read the clock.
+///
+/// The holder has lost its lock, but usually works on until it unlocks. So if another server
+/// process replies than the one that last confirmed the lease, the key is set again under another
+/// id. If the same process replies, somebody has freed the lock on purpose, and it must stay free.
+/// The same test decides whether a stand-in that has disappeared is set again.
+///
+/// A program that knows of its loss may exit without unlocking, or never unlock. So the stand-in
+/// is *renewed* like the lock only while the program does not know. Otherwise it ends when the last
+/// lease would have, after timing::long_block at most, and is kept until then with the short lease
+/// of a claim.
+///
+/// The lost Lease stays in the schedule of the Renewer, which sends the stand-in's requests instead
+/// of renewals, and reports none of them. A stand-in gives its holder no rights.
+///
+/// Threads. Guarded like the RenewalSchedule of the lease. The holder may use target(),
+/// may_exist(), is_being_set() and wanted_until() at any time.
+class StandIn : Pinned {
+ public:
+  /// Returns whether a lease that is lost `now` may need a stand-in.
+  [[nodiscard]] static bool may_be_needed(const Lease& lost, Time now) {
+    if (lost.confirmed_by == no_run_id || lost.is_unlocking) return false;
+    if (lost.recorded_loss_reason() == LossReason::taken) return false;
+    return is_renewed(lost, now) || now < lost.end.report_loss_at();
+  }
+
+  /// Prepares the stand-in for `lost`, which must outlive it. The first request is due `now`.
+  StandIn(Lease& lost, Time now)
+      : lost_(lost),
+        target_{lost.keys,   stand_in_id(lost.id), lost.signal_expire,
+                Time::min(), lost.requested_at,    /*wakes_waiter_if_gone=*/true},
+        wanted_until_(std::min(lost.end.certain_until(), now + timing::long_block)),
+        request_due_at_(now) {}
+
+  /// Returns when the next request is due, or `never` if the key lasts as long as it is wanted.
+  [[nodiscard]] Time request_due_at() const {
+    const bool is_needed = is_renewed(lost_, request_due_at_) || expires_at_ < wanted_until();
+    return is_needed ? request_due_at_ : never;
+  }
+  /// Returns the time from which no further request is sent, as far as that is known yet.
+  [[nodiscard]] Time ends_at() const {
+    if (lost_.confirmed_by == no_run_id) return Time::min();
+    return is_renewed(lost_, request_due_at_) ? never : wanted_until();
+  }
+  /// Returns the lease that the latest request has asked for, or zero before the first.
+  [[nodiscard]] milliseconds lease() const noexcept { return lease_; }
+
+  /// Returns the request to send `now` on a connection to the process `server`, which is no_run_id
+  /// if the connection does not know its process yet. The result is valid until the next call.
+  ///
+  /// Only a request to a new process sets the key. Any other is an ordinary renewal, which leaves a
+  /// missing key missing, and whose reply comes with the run_id.
+  [[nodiscard]] ScriptCall next_request(RunId server, Time now) {
+    lease_ = is_renewed(lost_, now)
+                 ? std::min(lost_.requested_duration, timing::long_block)
+                 : std::clamp(time_until(wanted_until(), now), milliseconds{1}, timing::claim);
+    lease_text_ = std::to_string(lease_.count());
+    sent_at_ = now;
+    // The holder sets is_unlocking, and then reads is_being_set(). Here the order is reversed. So
+    // either the holder releases the key, or this request does not set it.
+    if (is_new(server)) is_being_set_ = true;
+    sets_key_ = is_new(server) && !lost_.is_unlocking;
+    return sets_key_ ? stand_in_call(*target_.keys, target_.id, lease_text_, lost_.id)
+                     : extend_call(*target_.keys, target_.id, lease_text_, Extension::renewal);
+  }
+
+  /// Applies the `result` with which the process `server` has replied to the latest request.
+  void on_result(ScriptResult result, RunId server) {
+    if (is_lost(result) && !sets_key_ && is_new(server)) {
+      expires_at_ = Time::min();
+      request_due_at_ = sent_at_;
+      return;
+    }
+    is_confirmed_ = !is_lost(result);
+    is_being_set_ = false;
+    lost_.confirmed_by = is_confirmed_ ? server : no_run_id;
+    expires_at_ = sent_at_ + lease_;
+    wanted_until_ = std::max(wanted_until(), expires_at_);
+    request_due_at_ = sent_at_ + lease_ / 3;
+  }
+
+  /// Records that a request has ended `now` without a result. Once the key would have expired, the
+  /// outage may last for hours. The retries of thousands of locks then slow down, and the Renewer's
+  /// checks notice the server's return.
+  void on_failure(Time now) {
+    const auto interval = std::min(lost_.requested_duration, timing::long_block) / 3;
+    request_due_at_ = now < wanted_until() ? now : now + interval;
+  }
+
+  /// Returns the id to release when the holder unlocks.
+  [[nodiscard]] const ReleaseTarget& target() const noexcept { return target_; }
+  /// Returns whether a request that sets the key has been sent, and has no result yet.
+  [[nodiscard]] bool is_being_set() const noexcept { return is_being_set_; }
+  /// Returns whether Redis may have the key, so that the holder must release it.
+  [[nodiscard]] bool may_exist() const noexcept { return is_being_set_ || is_confirmed_; }
+  /// Returns until when the key is wanted if it is not renewed any more.
+  [[nodiscard]] Time wanted_until() const noexcept { return wanted_until_; }
+
+ private:
+  /// Returns whether the stand-in of `lost` is renewed like the lock at the time `at`.
+  [[nodiscard]] static bool is_renewed(const Lease& lost, Time at) {
+    const bool program_knows = lost.is_loss_shown() || lost.has_listener(Event::Kind::lost);
+    return at < lost.stop_renewing_at && !program_knows;
+  }
+  /// Returns whether `server` is known to be another process than the one that last had the key.
+  [[nodiscard]] bool is_new(RunId server) const noexcept {
+    return server != no_run_id && server != lost_.confirmed_by;
+  }
+
+  Lease& lost_;
+  const ReleaseTarget target_;
+  std::atomic<Time> wanted_until_;
+  Time request_due_at_;
+  Time expires_at_ = Time::min();  // the earliest expiry of the key; min() while it is missing
+  std::atomic<bool> is_being_set_{false};
+  std::atomic<bool> is_confirmed_{false};  // whether the latest result has shown the key
+
+  // The latest request.
+  Time sent_at_{};
+  milliseconds lease_{};
+  std::string lease_text_;
+  bool sets_key_ = false;
+};
+
+}  // namespace redis_lock::detail

@@ -1,0 +1,170 @@
+// A Client meets a new server process, and lets the stand-ins come first.
+
+#include <ctime>
+#include <future>
+#include <stop_token>
+
+#include <redis_lock/async.hpp>
+
+#include "restart.hpp"
+#include "role_fault.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+/// A Client that has used the server.
+class PauseAfterRestart : public OnOwnServer {
+ protected:
+  static constexpr auto pause = redis_lock::detail::timing::restart_pause;
+
+  PauseAfterRestart() { EXPECT_TRUE((Lock{client, "earlier"}.try_lock())); }
+
+  /// Waits until the server has accepted the write of a restart check, which begins the pause.
+  [[nodiscard]] bool is_pausing() {
+    return eventually([&] { return redis.calls_of("pexpire") > 0; });
+  }
+  [[nodiscard]] int count_of(const Command& command) const {
+    return static_cast<int>(std::ranges::count(proxy.commands(), command));
+  }
+
+  Proxy proxy{server.endpoint()};
+  const Client client{proxy.uri("retry_for=1m&command_timeout=1m")};
+  Lock lock{client, name};
+};
+
+TEST_F(PauseAfterRestart, PrecedesTheOneAttemptOfEachKindOfCall) {
+  const std::vector<std::function<bool()>> calls{
+      [&] { return lock.try_lock(); }, [&] { return lock.try_lock_for(600ms); },
+      [&] {
+        std::promise<std::unique_lock<Lock>> result;
+        redis_lock::async_lock_for(lock, 600ms,
+                                   [&](const Error* /*error*/, std::unique_lock<Lock> guard) {
+                                     result.set_value(std::move(guard));
+                                   });
+        auto guard = result.get_future().get();
+        return guard && guard.release() != nullptr;
+      }};
+  for (const auto& call : calls) {
+    server.restart();
+    const Stopwatch watch;
+    ASSERT_TRUE(call());
+    EXPECT_GE(watch.elapsed(), pause);
+    lock.unlock();
+    ASSERT_TRUE(servers.comes_free());
+  }
+}
+
+TEST_F(PauseAfterRestart, LetsTheStandInPrecedeAPoller) {
+  HolderAndPoller both{server.uri("retry_for=1m&command_timeout=1m"), name};
+  server.kill();
+  std::this_thread::sleep_for(
+      600ms);  // the holder notices, so that only a long stall makes it late
+  server.restart();
+  both.expect_poller_to_follow_the_unlock();
+}
+
+TEST_F(PauseAfterRestart, CountsFromTheFirstAcceptedWrite) {
+  proxy.refuse_connections();
+  server.restart();
+  redis.say("CONFIG SET min-replicas-to-write 1");
+  proxy.refuse_connections(false);
+  auto is_granted = std::async(std::launch::async, [&] { return lock.try_lock(); });
+  EXPECT_EQ(is_granted.wait_for(pause + 200ms), std::future_status::timeout);
+  const Stopwatch watch;
+  redis.say("CONFIG SET min-replicas-to-write 0");
+  EXPECT_TRUE(is_granted.get());
+  EXPECT_GE(watch.elapsed(), pause);
+}
+
+TEST_F(PauseAfterRestart, BeginsWhenAHoldersCheckMeetsTheProcess) {
+  Lock held{client, "held", with(&Options::on_error, [](const Error&) {})};
+  held.lock();
+  const Stopwatch watch;
+  server.restart();
+  ASSERT_TRUE(eventually([&] { return redis.exists("lock:held"); }));
+  held.unlock();
+  EXPECT_TRUE(lock.try_lock());
+  EXPECT_GE(watch.elapsed(), pause);
+}
+
+TEST_F(PauseAfterRestart, OfANewClientFollowsAnOutage) {
+  proxy.refuse_connections();
+  Lock newcomer{proxy.uri("retry_for=0"), name};
+  EXPECT_THROW((void)newcomer.try_lock(), Error);
+  server.restart();
+  proxy.refuse_connections(false);
+  const Stopwatch watch;
+  EXPECT_TRUE(newcomer.try_lock());
+  EXPECT_GE(watch.elapsed(), pause);
+}
+
+TEST_F(PauseAfterRestart, DoesNotFollowAConnectionLimit) {
+  expect_no_pause([&] {
+    server.restart();
+    proxy.intercept([](const Command&) -> Treatment {
+      return {.own_reply = "-ERR max number of clients reached\r\n"};
+    });
+    Lock newcomer{proxy.uri("retry_for=0"), name};
+    EXPECT_THROW((void)newcomer.try_lock(), Error);
+    proxy.intercept([](const Command&) { return Treatment{}; });
+    return time_of([&] { EXPECT_TRUE(newcomer.try_lock()); });
+  });
+}
+
+TEST_F(PauseAfterRestart, UsesUpNoRetryFor) {
+  Lock hasty{proxy.uri("retry_for=900ms&command_timeout=1m"), name};
+  EXPECT_TRUE(hasty.try_lock());
+  hasty.unlock();
+  server.restart();
+  auto is_granted = std::async(std::launch::async, [&] { return hasty.try_lock(); });
+  ASSERT_TRUE(is_pausing());
+  proxy.inject("SET", Fault::lose_request);
+  EXPECT_TRUE(is_granted.get());
+}
+
+TEST_F(PauseAfterRestart, EndsWithAStopRequest) {
+  expect_no_pause([&] {
+    server.restart();
+    std::stop_source stop;
+    auto is_granted = std::async(std::launch::async, [&] { return lock.lock(stop.get_token()); });
+    EXPECT_TRUE(is_pausing());
+    stop.request_stop();
+    return time_of([&] { EXPECT_FALSE(is_granted.get()); });
+  });
+}
+
+TEST_F(PauseAfterRestart, OfAnAsynchronousCallDoesNotSpinAfterAHangUp) {
+  server.restart();
+  std::promise<bool> result;
+  redis_lock::async_lock(lock, [&](const Error* error, const std::unique_lock<Lock>& /*guard*/) {
+    result.set_value(error == nullptr);
+  });
+  ASSERT_TRUE(is_pausing());
+  std::this_thread::sleep_for(50ms);
+  const auto before = std::clock();
+  proxy.drop_connections();
+  EXPECT_TRUE(result.get_future().get());
+  EXPECT_LT(std::clock() - before, CLOCKS_PER_SEC / 2);
+}
+
+TEST_F(PauseAfterRestart, CostsAnOrdinaryRunOneInfoForEachConnectionAndNoRoundTrip) {
+  load_scripts();
+  proxy.delay_replies(20ms);
+  const auto round_trips = proxy.round_trips();
+  const auto infos = count_of({"INFO", "server"});
+  Lock newcomer{proxy.uri("command_timeout=1m"), name};
+  for (int i = 0; i < 3; ++i) const std::lock_guard guard{newcomer};
+  EXPECT_EQ(proxy.round_trips() - round_trips, 6);
+  EXPECT_EQ(count_of({"INFO", "server"}) - infos, 1);
+}
+
+TEST_F(PauseAfterRestart, IsOffWithAllowEviction) {
+  server.restart();
+  const auto infos = proxy.seen("INFO");
+  Lock evictable{client, name, with(&Options::allow_eviction, true)};
+  EXPECT_TRUE(evictable.try_lock());
+  EXPECT_EQ(proxy.seen("INFO"), infos);
+}
+
+}  // namespace
+}  // namespace redis_lock_test

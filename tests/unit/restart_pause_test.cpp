@@ -1,0 +1,101 @@
+// When the acquisitions of a Client pause at a new server process.
+
+#include <chrono>
+#include <string>
+
+#include <gtest/gtest.h>
+
+#include <redis_lock/detail/protocol/restart_pause.hpp>
+
+#include "replies.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+using namespace std::chrono_literals;
+using redis_lock::Address;
+using redis_lock::detail::RestartPause;
+using redis_lock::detail::RunId;
+using redis_lock::detail::Time;
+using std::chrono::milliseconds;
+
+class RestartPauses : public ::testing::Test {
+ protected:
+  /// Lets the process `run_id` accept a write at `address`, and returns the pause that is due.
+  milliseconds meet(const Address& address, const std::string& run_id, int uptime = 0) {
+    now += 1ms;
+    const auto info = string("# Server\r\nrun_id:" + run_id +
+                             "\r\nuptime_in_seconds:" + std::to_string(uptime) + "\r\n");
+    latest = pause.on_server_info(address, info, now, now);
+    return pause.time_to_pause(latest, now);
+  }
+
+  const Address here{"here", 1}, there{"there", 1};
+  Time now = Time{} + 1000h;
+  Time broken_at = Time::min();
+  RunId latest = 0;
+  RestartPause pause{[this] { return broken_at; }};
+};
+
+TEST_F(RestartPauses, LastOneSecondAtANewProcessOfAKnownAddress) {
+  EXPECT_EQ(meet(here, "a"), 0ms);
+  EXPECT_EQ(meet(here, "b", 5000), 1s);
+  now += 399ms;
+  EXPECT_EQ(meet(here, "b"), 600ms);
+  EXPECT_EQ(pause.time_to_pause(latest, now + 600ms), 0ms);
+}
+
+TEST_F(RestartPauses, SpareAProcessThatWasSeenBefore) {
+  meet(here, "a");
+  meet(here, "b");
+  pause.on_outage(now);
+  EXPECT_EQ(meet(here, "a"), 0ms);
+  EXPECT_EQ(meet(there, "a"), 0ms);
+}
+
+TEST_F(RestartPauses, NeedARecentOutageAtANewAddress) {
+  meet(here, "a");
+  broken_at = now;
+  EXPECT_EQ(meet(there, "b"), 0ms);
+  pause.on_outage(now);
+  EXPECT_EQ(meet({"third", 1}, "c", 5000), 1s);
+  now += 30s;
+  EXPECT_EQ(meet({"fourth", 1}, "d"), 0ms);
+}
+
+TEST_F(RestartPauses, OfANewClientFollowAnOutageOfAYoungServer) {
+  pause.on_outage(now);
+  EXPECT_EQ(meet(here, "a", 9), 1s);
+}
+
+TEST_F(RestartPauses, OfANewClientSpareAnOldServer) {
+  pause.on_outage(now);
+  EXPECT_EQ(meet(here, "a", 10), 0ms);
+}
+
+TEST_F(RestartPauses, AreOffWithoutARunId) {
+  meet(here, "a");
+  pause.on_outage(now);
+  EXPECT_EQ(meet(here, ""), 0ms);
+  EXPECT_EQ(latest, redis_lock::detail::no_run_id);
+  broken_at = now + 1ms;
+  EXPECT_FALSE(pause.needs_run_id_first(here, broken_at));
+}
+
+TEST_F(RestartPauses, NeedARoundTripOnlyAfterAFailureOrDuringAPause) {
+  EXPECT_FALSE(pause.needs_run_id_first(here, now));
+  meet(here, "a");
+  EXPECT_FALSE(pause.needs_run_id_first(here, now));
+  broken_at = now += 1ms;
+  EXPECT_TRUE(pause.needs_run_id_first(here, now));
+  meet(here, "a");
+  EXPECT_FALSE(pause.needs_run_id_first(here, now));
+  pause.on_outage(now += 1ms);
+  EXPECT_TRUE(pause.needs_run_id_first(here, now));
+  meet(here, "b");
+  EXPECT_TRUE(pause.needs_run_id_first(here, now + 999ms));
+  EXPECT_FALSE(pause.needs_run_id_first(here, now + 1s));
+}
+
+}  // namespace
+}  // namespace redis_lock_test

@@ -1,0 +1,158 @@
+// Whether, when and for how long a stand-in is set, in virtual time.
+
+#include <chrono>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include <gtest/gtest.h>
+
+#include <redis_lock/detail/client/stand_in.hpp>
+
+namespace redis_lock::detail {
+namespace {
+
+using namespace std::chrono_literals;
+
+/// A holder whose lease the process `first` has confirmed, and which is lost `now`.
+class StandIns : public ::testing::Test {
+ protected:
+  static constexpr RunId first = 1, second = 3, third = 5;
+
+  /// Makes the lost lease, which was granted for `expire` at the time `now`.
+  void lose(milliseconds expire, const Options& options = {}) {
+    lease = std::make_shared<Lease>(expire);
+    lease->keys = std::make_shared<const Keys>(Keys{"lock:job", "lock-signal:job"});
+    lease->id = IdSource{}.next();
+    lease->dispatcher =
+        std::make_shared<EventDispatcher>(std::make_shared<Counters>(), "job", options);
+    lease->end.on_granted(now, expire);
+    if (options.auto_renewal) lease->stop_renewing_at = after(now, options.max_hold);
+    lease->confirmed_by = first;
+    lease->record_loss(LossReason::gone);
+    lease->stand_in = std::make_shared<StandIn>(*lease, now);
+  }
+  [[nodiscard]] StandIn& stand_in() const { return *lease->stand_in; }
+
+  /// Sends a request to `server`, which replies with `result`. Returns whether it was the script
+  /// that sets the key.
+  bool request(RunId server, ScriptResult result = ScriptResult::ok) {
+    const bool sets_key = stand_in().next_request(server, now).script == &stand_in_script;
+    stand_in().on_result(result, server);
+    expires_at = now + stand_in().lease();
+    return sets_key;
+  }
+  /// Confirms each request that is due before `end`, and returns the longest lease among them.
+  milliseconds run_until(Time end) {
+    milliseconds longest{0};
+    while (stand_in().request_due_at() < std::min(end, stand_in().ends_at())) {
+      now = stand_in().request_due_at();
+      request(second);
+      longest = std::max(longest, stand_in().lease());
+    }
+    return longest;
+  }
+
+  const Time start = Time{} + 1000h;
+  Time now = start;
+  Time expires_at{};  // the end of the lease that the latest request has asked for
+  std::shared_ptr<Lease> lease;
+};
+
+TEST_F(StandIns, AreRenewedLikeTheLockButFor30SecondsAtMost) {
+  for (const auto& [expire, expected] : {std::pair{6s, 6s}, std::pair{3600s, 30s}}) {
+    lose(expire);
+    const auto end = now + 2h;
+    EXPECT_EQ(run_until(end), expected);
+    EXPECT_EQ(stand_in().request_due_at(), now + expected / 3);
+    EXPECT_GE(stand_in().request_due_at(), end);
+  }
+}
+
+TEST_F(StandIns, AreNotRenewedOnceTheProgramKnows) {
+  lose(30s);
+  run_until(now + 1min);
+  lease->record_loss_shown();
+  EXPECT_EQ(stand_in().request_due_at(), never);
+  EXPECT_EQ(stand_in().ends_at(), expires_at);
+}
+
+TEST_F(StandIns, AreNotRenewedBeyondMaxHold) {
+  lose(30s, {.max_hold = 55s});
+  run_until(never);
+  EXPECT_EQ(expires_at, start + 80s);
+}
+
+TEST_F(StandIns, OfAProgramThatKnowsAreClaimsUntilTheOldLeaseEnds) {
+  const Options told{.on_lost = [](std::error_code) {}};
+  const Options watching{.on_event = [](const Event&) {}};
+  for (const auto& options : {told, watching, Options::without_renewal()}) {
+    lose(20s, options);
+    EXPECT_EQ(run_until(never), timing::claim);
+    EXPECT_EQ(expires_at, lease->end.certain_until());
+    lose(1h, options);
+    const auto lost_at = now;
+    EXPECT_EQ(run_until(never), timing::claim);
+    EXPECT_EQ(expires_at, lost_at + 30s);
+  }
+}
+
+TEST_F(StandIns, FollowAnOutageBeyondTheLeaseOnlyIfTheProgramDoesNotKnow) {
+  lose(30s);
+  EXPECT_TRUE(StandIn::may_be_needed(*lease, now + 1h));
+  stand_in().on_failure(now + 1h);
+  EXPECT_EQ(stand_in().request_due_at(), now + 1h + 10s);
+  EXPECT_EQ(stand_in().ends_at(), never);
+  lease->record_loss_shown();
+  EXPECT_FALSE(StandIn::may_be_needed(*lease, now + 1h));
+  EXPECT_LT(stand_in().ends_at(), now + 30s);
+}
+
+TEST_F(StandIns, AreSetOnlyAtAnotherProcess) {
+  lose(30s);
+  EXPECT_FALSE(request(first, ScriptResult::gone));
+  EXPECT_EQ(stand_in().ends_at(), Time::min());
+  EXPECT_FALSE(stand_in().may_exist());
+
+  lose(30s);
+  EXPECT_TRUE(request(second));
+  EXPECT_FALSE(request(second));
+  EXPECT_TRUE(request(third));
+  EXPECT_TRUE(stand_in().may_exist());
+  EXPECT_FALSE(request(third, ScriptResult::gone));
+  EXPECT_EQ(stand_in().ends_at(), Time::min());
+}
+
+TEST_F(StandIns, AreSetImmediatelyOnceAConnectionHasLearntOfANewProcess) {
+  lose(30s, Options::without_renewal());
+  EXPECT_EQ(stand_in().next_request(no_run_id, now).script, &extend_script);
+  stand_in().on_result(ScriptResult::gone, second);
+  EXPECT_FALSE(stand_in().may_exist());
+  EXPECT_EQ(stand_in().request_due_at(), now);
+  EXPECT_TRUE(request(second));
+}
+
+TEST_F(StandIns, GiveWayToAnotherHolder) {
+  lose(30s);
+  EXPECT_TRUE(request(second, ScriptResult::other_holder));
+  EXPECT_EQ(stand_in().ends_at(), Time::min());
+  EXPECT_FALSE(stand_in().may_exist());
+}
+
+TEST_F(StandIns, MayExistFromTheirRequestOnAndAreNotSetAfterAnUnlock) {
+  lose(30s);
+  (void)stand_in().next_request(second, now);
+  EXPECT_TRUE(stand_in().may_exist());
+  lease->is_unlocking = true;
+  EXPECT_FALSE(request(second, ScriptResult::gone));
+}
+
+TEST(StandInId, DiffersFromTheHoldersButIsShownWithTheSameName) {
+  const auto id = IdSource{std::string{"worker"} + id_separator}.next();
+  EXPECT_NE(stand_in_id(id), id);
+  EXPECT_NE(stand_in_id(stand_in_id(id)), stand_in_id(id));
+  EXPECT_EQ(display_id(stand_in_id(id)), "worker");
+}
+
+}  // namespace
+}  // namespace redis_lock::detail
