@@ -1,4 +1,4 @@
-// Batches that are cut off, redirected, or sent to a server that has just hung up.
+// Batches that are cut off, redirected, refused, or sent to a server that has just hung up.
 
 #include <bitset>
 #include <map>
@@ -376,6 +376,73 @@ TEST(BatchOfProbes, SendsItsFirstCallAsText) {
   stop.request_stop();
   for (auto& wait : waits) EXPECT_FALSE(wait.get());
 }
+
+/// A server that knows the scripts, and refuses EVAL. The parameter is true if the command is
+/// disabled, and false if the ACL forbids it.
+class BatchWithoutEval : public ::testing::TestWithParam<bool> {
+ protected:
+  BatchWithoutEval() {
+    using namespace redis_lock::detail;
+    for (const auto* const script : {&release_script, &extend_script, &probe_script})
+      redis.command("SCRIPT", "LOAD", std::string{script->text});
+    if (!GetParam()) redis.say("ACL SETUSER default -eval");
+  }
+
+  /// Returns whether the proxy has seen a probe of the lock `name` by digest.
+  [[nodiscard]] bool is_probed_by_digest(const std::string& name) const {
+    return std::ranges::any_of(proxy.commands(), [&](const Command& command) {
+      return command.front() == "EVALSHA" &&
+             command.at(1) == redis_lock::detail::probe_script.digest &&
+             command.at(3) == "lock:" + name;
+    });
+  }
+
+  const RedisServer server{any_transport,
+                           GetParam() ? std::vector<std::string>{"--rename-command", "EVAL", ""}
+                                      : std::vector<std::string>{}};
+  Redis redis{server.endpoint()};
+  Proxy proxy{server.endpoint()};
+  const std::string uri = proxy.uri("connect_timeout=1m&command_timeout=1m");
+};
+
+TEST_P(BatchWithoutEval, RenewsEachLeaseByDigest) {
+  RenewedOnDemand locks{uri};
+  const auto counters = locks.acquire("a", 1h).backend().transport().counters();
+  for (const auto* const name : {"b", "c"}) locks.acquire(name, 1h);
+  for (int round = 0; round < 2; ++round) {
+    sleep_past(steady_clock::now() + clock_error);  // so that a renewal moves the lease's end
+    locks.renew();
+  }
+  EXPECT_EQ(counters->snapshot().renewals_failed, 0U);
+  EXPECT_EQ(counters->snapshot().lost, 0U);
+  EXPECT_EQ(proxy.seen("EVAL"), 1);
+}
+
+TEST_P(BatchWithoutEval, ProbesEachLockByDigest) {
+  proxy.delay_replies(50ms);  // probes that become due during a round trip share the next batch
+  const auto connections_before = redis.info("total_connections_received");
+  const Client client{uri};
+  const std::stop_source stop;
+  std::vector<std::future<bool>> waits;
+  const std::vector<std::string> names{"a", "b", "c", "d", "e", "f", "g", "h"};
+  for (const auto& name : names) {
+    if (name == "e") std::this_thread::sleep_for(500ms);  // the other probes get a later batch
+    redis.command("SET", "lock:" + name, "somebody");
+    waits.push_back(in_background([&, name] { return Lock{client, name}.lock(stop.get_token()); }));
+  }
+  EXPECT_TRUE(eventually([&] { return proxy.seen("EVAL") > 0; }));
+  for (const auto& name : names)
+    EXPECT_TRUE(eventually([&] { return is_probed_by_digest(name); })) << name;
+  // During a stall, a batch opens a further connection, which has not met the refusal yet.
+  const auto connections_of_probes =
+      redis.info("total_connections_received") - connections_before - std::ssize(names);
+  EXPECT_LE(proxy.seen("EVAL"), connections_of_probes);
+  stop.request_stop();
+  for (auto& wait : waits) EXPECT_FALSE(wait.get());
+}
+
+INSTANTIATE_TEST_SUITE_P(Refusals, BatchWithoutEval, ::testing::Bool(),
+                         [](const auto& test) { return test.param ? "disabled" : "forbidden"; });
 
 }  // namespace
 }  // namespace redis_lock_test
