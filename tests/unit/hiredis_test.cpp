@@ -351,6 +351,47 @@ TEST_F(Receiving, ReportsTheTimeoutOfTheSocket) {
   EXPECT_EQ(failure.code(), errc::timed_out);
   EXPECT_TRUE(failure.is_transient());
 }
+
+/// Exchanges that must not rely on the timeout of their socket, because it would end late.
+class TimeoutOfAnExchange : public ::testing::Test {
+ protected:
+  /// The socket's own timeout differs from `command_timeout`, which shows which of them counts.
+  [[nodiscard]] Connection connect(milliseconds command_timeout, milliseconds of_socket) {
+    system::set_timeouts(sockets.ours(),
+                         {system::to_timeout(of_socket), system::to_timeout(of_socket)});
+    redis_lock::Endpoint endpoint;
+    endpoint.command_timeout = command_timeout;
+    return {over(sockets), endpoint};
+  }
+
+  SocketPair sockets;
+};
+
+TEST_F(TimeoutOfAnExchange, IncludesTheTimeOfASlowSend) {
+  std::optional<std::jthread> reader;  // ends when the connection closes
+  auto connection = connect(500ms, patience);
+  reader.emplace([this] {
+    std::this_thread::sleep_for(100ms);
+    std::vector<char> bytes(65'536);
+    while (system::recv(sockets.peer(), bytes.data(), bytes.size(), 0) > 0) {
+    }
+  });
+  Commands request;
+  request.add({"ECHO", std::string(1U << 20U, 'v')});  // more than the socket's buffer holds
+  const auto began = Time::clock::now();
+  EXPECT_EQ(failure_of_run([&] { return connection.exchange(request); }).code(), errc::timed_out);
+  EXPECT_GE(Time::clock::now() - began, 500ms);
+  EXPECT_LT(Time::clock::now() - began, patience) << "the socket's timeout has ended the read";
+}
+
+TEST_F(TimeoutOfAnExchange, IsNotLeftToTheSocketIfItIsLong) {
+  auto connection = connect(1min, 1ms);
+  const std::jthread server{[this] {
+    std::this_thread::sleep_for(100ms);
+    sockets.peer_sends("+OK\r\n");
+  }};
+  EXPECT_TRUE(connection.exchange(Commands{}.add({"PING"})).front().is_ok());
+}
 #endif
 
 TEST_F(IdleConnection, IsStaleOnceThePeerHasSentDataOrClosedIt) {
