@@ -53,6 +53,7 @@ struct Call {
   milliseconds deadline = unlimited;
   bool has_cluster = false;
   bool is_cancelled = false;
+  milliseconds retry_for_after_progress = 0s;
 };
 
 /// Runs the `attempts` of a call. Returns the error with which the last one ends the call, or else
@@ -60,7 +61,8 @@ struct Call {
 std::string decision_after(const Call& call, const std::vector<Attempt>& attempts) {
   redis_lock::Endpoint endpoint;
   if (call.has_cluster) endpoint.cluster = {{"node", 1}};
-  const OperationParameters limits{call.retry_for, after(start, call.deadline)};
+  OperationParameters limits{call.retry_for, after(start, call.deadline)};
+  limits.retry_for_after_progress = call.retry_for_after_progress;
   SecondOpinions second_opinions;
   RetryPolicy policy{limits, endpoint, second_opinions};
   std::string when;
@@ -92,6 +94,7 @@ struct Row {
 std::vector<Row> rows() {
   const Call timed{5s, 2s}, patient{6s}, hasty{0s};
   const Call on_cluster{5s, unlimited, true}, cancelled{5s, unlimited, false, true};
+  const Call standby{.retry_for_after_progress = 10min};
   return {
       // A pooled connection is always replaced immediately, and starts no time limit.
       {{}, {{closed, pooled, 1ms}}, "now"},
@@ -112,6 +115,12 @@ std::vector<Row> rows() {
       {{}, {{refused, unopened, 1ms}, {closed, replying, 9s}}, "now, until 14000"},
       {{}, {{refused, unopened, 1ms}, {closed, interrupted, 9s}}, "now"},
       {hasty, {{closed, interrupted, 1ms}}, "now"},
+      // A waiter's longer time begins with the first reply, and also covers an unresponsive server.
+      {standby, {{refused, unopened, 1ms}}, "back-off, until 5001"},
+      {standby, {{timeout, unopened, 1s}}, "no answer"},
+      {standby, {{closed, replying, 1s}, {refused, unopened, 9s}}, "now, until 601000"},
+      {standby, {{closed, replying, 1s}, {timeout, unopened, 2s}}, "now, until 601000"},
+      {standby, {{closed, replying, 1s}, {closed, fresh, 601s}}, "closed"},
       // The caller's deadline ends the retries and the back-off.
       {timed, {{refused, unopened, 1ms}}, "back-off, until 2000"},
       {timed, {{refused, unopened, 2s}}, "refused"},

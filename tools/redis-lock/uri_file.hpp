@@ -1,10 +1,21 @@
 #pragma once
 
 #include <string>
+#include <string_view>
 
 #include <redis_lock/endpoint.hpp>
 
 namespace redis_lock_command {
+
+/// What a URI says.
+struct ParsedUri {
+  /// Throws like Endpoint::parse().
+  explicit ParsedUri(std::string_view uri);
+
+  redis_lock::Endpoint endpoint;
+  /// True if the URI has the parameter retry_for, even with the default value.
+  bool sets_retry_for = false;
+};
 
 /// Reads the file of --uri-file, and returns the server that it names. The file is UTF-8 text, in
 /// which a line is a URI, or assigns one to REDIS_URL as in a .env file. Refuses two different URIs,
@@ -14,6 +25,6 @@ namespace redis_lock_command {
 ///
 /// Throws std::invalid_argument, whose message names the file. It quotes no line, because the file
 /// may contain the secrets of other programs.
-[[nodiscard]] redis_lock::Endpoint read_uri_file(const std::string& path);
+[[nodiscard]] ParsedUri read_uri_file(const std::string& path);
 
 }  // namespace redis_lock_command

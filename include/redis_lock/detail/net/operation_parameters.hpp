@@ -37,6 +37,9 @@ struct OperationParameters {
   /// True if the operation reserves its connection when the server lacks a reserved one. False for
   /// a release, because the Client usually holds no lock afterwards.
   bool reserves_connection = true;
+  /// Replaces a shorter `retry_for` once an attempt has made Progress, as a waiter does when it
+  /// finds the lock held.
+  milliseconds retry_for_after_progress{0};
 };
 
 }  // namespace redis_lock::detail

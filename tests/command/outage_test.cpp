@@ -1,0 +1,73 @@
+// Waits for a lock that meet an outage of Redis.
+
+#include <deque>
+
+#include "command.hpp"
+
+namespace redis_lock_test {
+namespace {
+
+class WaitInOutage : public CommandTest {
+ protected:
+  /// Returns the arguments of each subcommand that waits, with these `options`. Its job exits with 3.
+  [[nodiscard]] std::vector<Words> each_kind_of_wait(const Words& options = {}) const {
+    std::vector<Words> all{{"run"}, {"run", "--slots", "1"}, {"once", "--every", "1h"}};
+    for (auto& words : all) {
+      words.append_range(options);
+      words.insert(words.end(), {name, "--", "/bin/sh", "-c", "exit 3"});
+    }
+    return all;
+  }
+
+  RedisServer failing{any_transport, {"--appendonly", "yes", "--appendfsync", "always"}};
+};
+
+TEST_F(WaitInOutage, OutlastsARestartOnceItHasFoundTheLockHeld) {
+  const Client client{failing.uri("retry_for=1m&command_timeout=20s")};
+  Lock lock{client, name, leased_for(1h)};
+  Lock of_once{client, "once:" + name, leased_for(1h)};
+  Semaphore permit{client, name, 1, leased_for(1h)};
+  lock.lock();
+  of_once.lock();
+  permit.lock();
+
+  std::deque<Child> standbys;
+  for (const auto& words : each_kind_of_wait())
+    standbys.push_back(start(words, failing.uri("client_name=retry_for=")));
+  std::ofstream{file("uri")} << failing.uri("db=0&retry_for=5s");
+  std::deque<Child> limited;
+  limited.push_back(start(run({}, "true"), failing.uri("retry_for=5s")));
+  limited.push_back(start(run({"--uri-file", file("uri")}, "true")));
+  ASSERT_TRUE(eventually([&] { return Redis{failing.uri()}.info("blocked_clients") == 5; }));
+
+  failing.kill();
+  auto newcomer = start(run({}, "true"), failing.uri());
+  for (auto& each : limited) EXPECT_EQ(status_of(each), 69);
+  EXPECT_EQ(status_of(newcomer), 69);
+  // With the default retry_for, each standby would have ended together with those three.
+  const auto has_ended = [](Child& child) { return !child.running(); };
+  EXPECT_FALSE(eventually([&] { return std::ranges::any_of(standbys, has_ended); }, 700ms));
+
+  failing.restart();
+  EXPECT_TRUE(eventually([&] { return Redis{failing.uri()}.info("blocked_clients") == 3; }));
+  lock.unlock();
+  of_once.unlock();
+  permit.unlock();
+  for (auto& each : standbys) EXPECT_EQ(status_of(each), 3);
+}
+
+TEST_F(WaitInOutage, DoesNotProlongTheReleaseOfAFormerWaiter) {
+  Lock lock{failing.uri("command_timeout=20s"), name, leased_for(1h)};
+  lock.lock();
+  auto child = start(run({"--expire", "1h"}, until_signalled() + "; exit 3"), failing.uri());
+  ASSERT_TRUE(eventually([&] { return Redis{failing.uri()}.info("blocked_clients") == 1; }));
+  lock.unlock();
+  ASSERT_TRUE(exists("ready"));
+  failing.pause();  // a release gives up on an unresponsive server, unless its retry_for is long
+  go();
+  EXPECT_EQ(status_of(child), 3);
+  EXPECT_THAT(err(), HasSubstr("could not be freed"));
+}
+
+}  // namespace
+}  // namespace redis_lock_test
