@@ -69,5 +69,31 @@ TEST_F(WaitInOutage, DoesNotProlongTheReleaseOfAFormerWaiter) {
   EXPECT_THAT(err(), HasSubstr("could not be freed"));
 }
 
+TEST_F(WaitInOutage, EndsByASignalBetweenTwoAttempts) {
+  for (const auto& words : each_kind_of_wait({"--wait", "1h"})) {
+    SCOPED_TRACE(::testing::PrintToString(words));
+    Proxy proxy{server.endpoint()};
+    proxy.intercept([](const Command&) { return Treatment{.fault = Fault::lose_request}; });
+    auto child = start(words, proxy.uri("retry_for=0"));
+    ASSERT_TRUE(eventually([&] { return proxy.seen() > 0; }));
+    std::this_thread::sleep_for(100ms);  // the pause after the failure lasts for 500 ms
+    child.kill(SIGTERM);
+    EXPECT_EQ(death_of(child), SIGTERM) << err();
+  }
+}
+
+// The process finds the signal and the failure of its only attempt at the same time.
+TEST_F(WaitInOutage, EndsByASignalThatComesTogetherWithItsFailure) {
+  Proxy proxy{server.endpoint()};
+  proxy.hold("SET");
+  auto child = start(run({"--no-wait"}, "true"), proxy.uri("retry_for=0&command_timeout=1m"));
+  ASSERT_TRUE(eventually([&] { return proxy.seen() > 0; }));
+  child.pause();
+  child.kill(SIGTERM);
+  proxy.drop_connections();
+  child.resume();
+  EXPECT_EQ(death_of(child), SIGTERM) << err();
+}
+
 }  // namespace
 }  // namespace redis_lock_test

@@ -103,10 +103,11 @@ class BackgroundWait {
   }
 
   [[nodiscard]] bool has_finished() const { return state_->finished.is_set(); }
-  /// Cancels the wait, and waits briefly for it to end. Returns false if it has not ended yet.
+  /// Cancels the wait, and waits briefly for it to end. Returns whether it has acquired the lock by
+  /// then. Ignores an error, such as that of the outage in which the wait was cancelled.
   [[nodiscard]] bool stop() {
     state_->cancellation.request();
-    return state_->finished.await_briefly();
+    return state_->finished.await_briefly() && state_->acquired;
   }
   /// Returns whether the finished wait has acquired the lock. Rethrows its exception if it failed.
   [[nodiscard]] bool acquired() const {
@@ -313,32 +314,29 @@ void abandon_wait(LockOrPermit lockable) {
 
 std::optional<ExitResult> acquire(const LockOrPermit& lockable, const Target& target,
                                   const RunOptions& run, const Signals& signals) {
-  const auto free = [&](int signal) {
-    (void)unlock(lockable, run, false);
-    return ExitResult{0, signal};
-  };
   const bool tries_once = run.max_wait && run.max_wait->count() == 0;
   std::optional<Clock::time_point> deadline;
   if (run.max_wait && !tries_once) deadline = Clock::now() + *run.max_wait;
   std::optional<HolderLog> holder_log;
   if (run.verbose && !tries_once) holder_log.emplace(target, run).print_if_changed();
   BackgroundWait wait{lockable, signals, tries_once, deadline};
-  while (!wait.has_finished()) {
+  for (;;) {
+    // The signals are read after the result, so that a pending signal wins over any result.
+    const bool has_finished = wait.has_finished();
     if (const auto signal = next_signal_that_ends_wait(signals)) {
       // If the wait does not end in time, Redis may still grant its attempt. That lease then
       // expires.
-      if (wait.stop() && wait.acquired()) return free(*signal);
+      if (wait.stop()) (void)unlock(lockable, run, false);
       return ExitResult{0, *signal};
     }
+    if (has_finished) break;
     // Redis does not announce a new holder, so --verbose has to poll.
     const auto poll_at = Clock::now() + std::chrono::seconds{1};
     signals.wait(holder_log ? std::optional{poll_at} : std::nullopt);
     if (holder_log && Clock::now() >= poll_at) holder_log->print_if_changed();
   }
-  if (!wait.acquired())
-    return wait.found_marker() ? report_skip(*lockable.once, run) : report_conflict(target, run);
-  if (const auto signal = next_signal_that_ends_wait(signals)) return free(*signal);
-  return std::nullopt;
+  if (wait.acquired()) return std::nullopt;
+  return wait.found_marker() ? report_skip(*lockable.once, run) : report_conflict(target, run);
 }
 
 }  // namespace redis_lock_command
