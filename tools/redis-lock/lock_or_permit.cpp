@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <chrono>
 #include <exception>
-#include <mutex>
 #include <stdexcept>
 #include <thread>
 #include <utility>
@@ -12,7 +11,6 @@
 #include <redis_lock/detail/base/cancellation.hpp>
 #include <redis_lock/detail/base/deadline.hpp>
 #include <redis_lock/detail/base/failure.hpp>
-#include <redis_lock/detail/base/system_condition.hpp>
 #include <redis_lock/detail/base/thread.hpp>
 #include <redis_lock/detail/client/renewer.hpp>
 #include <redis_lock/endpoint.hpp>
@@ -30,6 +28,7 @@ namespace {
 using Clock = Signals::Clock;
 using redis_lock::errc;
 using redis_lock::Error;
+using redis_lock::detail::Cancellation;
 using redis_lock::detail::Once;
 using std::chrono::milliseconds;
 
@@ -57,30 +56,12 @@ void start_thread(const Function& function) try {
                            redis_lock::detail::describe_refused_thread(error.code()));
 }
 
-/// Lets a thread signal that its work has finished, and another thread wait briefly for that.
-class Completion {
- public:
-  void set() {
-    const std::lock_guard guard{mutex_};
-    is_set_ = true;
-    changed_.notify_all();
-  }
-  [[nodiscard]] bool is_set() {
-    const std::lock_guard guard{mutex_};
-    return is_set_;
-  }
-  /// Waits for set(), but for no longer than cleanup_timeout. Returns whether it has been called.
-  bool await_briefly() {
-    std::unique_lock guard{mutex_};
-    return wait_until(changed_, guard, redis_lock::detail::Clock::now() + cleanup_timeout,
-                      [this] { return is_set_; });
-  }
-
- private:
-  std::mutex mutex_;
-  redis_lock::detail::ConditionVariable changed_;
-  bool is_set_ = false;
-};
+/// Waits until another thread has raised the flag `finished`, but for no longer than
+/// cleanup_timeout. Returns whether the flag is raised.
+bool await_briefly(Cancellation& finished) {
+  finished.sleep_until(redis_lock::detail::Clock::now() + cleanup_timeout);
+  return finished.requested();
+}
 
 /// Gets the lock on a thread of its own, so that a signal can end the wait whatever Redis does.
 ///
@@ -97,17 +78,17 @@ class BackgroundWait {
     // process exits.
     start_thread([state = state_, lockable = std::move(lockable), &signals, tries_once, deadline] {
       state->attempt_with_retries(lockable, tries_once, deadline);
-      state->finished.set();
+      state->finished.request();
       signals.wake_main();
     });
   }
 
-  [[nodiscard]] bool has_finished() const { return state_->finished.is_set(); }
+  [[nodiscard]] bool has_finished() const { return state_->finished.requested(); }
   /// Cancels the wait, and waits briefly for it to end. Returns whether it has acquired the lock by
   /// then. Ignores an error, such as that of the outage in which the wait was cancelled.
   [[nodiscard]] bool stop() {
     state_->cancellation.request();
-    return state_->finished.await_briefly() && state_->acquired;
+    return await_briefly(state_->finished) && state_->acquired;
   }
   /// Returns whether the finished wait has acquired the lock. Rethrows its exception if it failed.
   [[nodiscard]] bool acquired() const {
@@ -120,8 +101,8 @@ class BackgroundWait {
 
  private:
   struct State {
-    redis_lock::detail::Cancellation cancellation;
-    Completion finished;
+    Cancellation cancellation;
+    Cancellation finished;  // raised by the thread, after it has stored its result
     bool acquired = false, found_marker = false;
     std::exception_ptr error;
 
@@ -304,12 +285,12 @@ std::optional<Error> unlock(const LockOrPermit& lockable, const RunOptions& run,
 }
 
 void abandon_wait(LockOrPermit lockable) {
-  const auto left = std::make_shared<Completion>();
+  const auto left = std::make_shared<Cancellation>();
   start_thread([left, lockable = std::make_shared<LockOrPermit>(std::move(lockable))] {
     *lockable = {};
-    left->set();
+    left->request();
   });
-  left->await_briefly();
+  await_briefly(*left);
 }
 
 std::optional<ExitResult> acquire(const LockOrPermit& lockable, const Target& target,
