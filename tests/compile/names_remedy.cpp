@@ -2,8 +2,14 @@
 // A comment "refused:" has the words that the compiler's message must contain.
 
 #include <chrono>
+#include <coroutine>
+#include <cstdint>
+#include <functional>
 #include <future>
+#include <generator>
+#include <memory>
 #include <mutex>
+#include <optional>
 #include <stop_token>
 #include <string>
 #include <system_error>
@@ -33,6 +39,59 @@ void run_jobs(const redis_lock::Client& client, const std::stop_token& stop) {
   redis_lock::try_call_once(client, "n", 1h, future);
   redis_lock::try_call_once_for(client, "n", 1h, status, 1ms);
   redis_lock::try_call_once_for(client, "n", 1h, pointer, 1.5s);
+#endif
+}
+
+struct Task {
+  struct promise_type;
+};
+struct Awaiter {
+  [[nodiscard]] bool await_ready() const;
+};
+struct Awaitable {
+  Awaiter operator co_await() &&;
+};
+struct AwaitableByFunction {};
+Awaiter operator co_await(AwaitableByFunction);
+struct TaskByTraits {};  // like asio::awaitable
+template <class... Arguments>
+struct std::coroutine_traits<TaskByTraits, Arguments...> {
+  struct promise_type;
+};
+
+template <class Result>
+Result change();
+template <class Result>
+Result lead(std::stop_token, std::uint64_t);
+
+// Each mistake has another type of result, because a compiler reports each type only once.
+void return_unfinished_work(const redis_lock::Client& client, redis_lock::Cache& cache,
+                            std::optional<redis_lock::Leader>& leader) {
+  cache.invalidate("key", change<void>);
+  cache.invalidate("key", change<int>);
+  cache.invalidate("key", change<const std::string&>);
+  cache.invalidate("key", change<std::unique_ptr<int>>);
+  cache.invalidate("key", change<std::shared_ptr<void>>);
+  cache.invalidate("key", change<std::vector<int>>);
+  leader.emplace(client, "n", lead<void>);
+  leader.emplace(client, "n", lead<std::error_code>);
+  leader.emplace(client, "n", [](const auto&...) { return true; });
+#ifdef MISTAKES
+  const auto follow = [](const std::string&) {};
+  // refused: Wait for the work in that function
+  cache.invalidate("key", change<std::future<void>>);
+  cache.invalidate("key", change<const std::shared_future<int>&>, {});
+  cache.invalidate("key", change<std::generator<int>>);
+  cache.invalidate("key", change<Awaiter>);
+  cache.invalidate("key", change<Awaitable>);
+  cache.invalidate("key", change<AwaitableByFunction>);
+  cache.invalidate("key", change<TaskByTraits>);
+  cache.invalidate("key", change<std::vector<std::future<void>>>);
+  cache.invalidate("key", change<std::shared_ptr<std::future<void>>>);
+  redis_lock::Leader{client, "n", lead<std::future<int>>};
+  redis_lock::Leader{"redis://host", "n", [](const auto&...) { return Task{}; }, {}};
+  redis_lock::Leader{client, "n", std::function{lead<std::future<bool>&>}, {.expire = 1s}, follow};
+  redis_lock::Leader{client, "n", [](auto, auto) mutable { return std::shared_future<void>{}; }};
 #endif
 }
 
