@@ -143,6 +143,29 @@ void wait_asynchronously(Lock& lock) {
 #endif
 }
 
+template <class InitialAwaiter>
+struct Detached {
+  struct promise_type {
+    InitialAwaiter initial_suspend();
+  };
+};
+struct EagerTask : Detached<std::suspend_never> {
+  std::coroutine_handle<> owned;
+};
+template <class Result>
+Result done(const redis_lock::Error*, std::unique_lock<Lock>);
+
+void return_from_callbacks(Lock& lock) {
+  redis_lock::async_lock(lock, done<bool>);
+  redis_lock::async_lock(lock, done<Detached<std::suspend_never>>);
+#ifdef MISTAKES
+  // refused: move its guard into the work
+  redis_lock::async_lock(lock, done<std::future<char>>);
+  redis_lock::async_lock(lock, done<Detached<std::suspend_always>>);
+  redis_lock::async_lock_for(lock, 1s, done<EagerTask>);
+#endif
+}
+
 void borrow(redisContext* context) {
   const Lock timed{context, "name", 5min};
   const redis_lock::FakeLock endless{context, "name", redis_lock::no_expiry};

@@ -29,7 +29,8 @@ template <class Result>
 void refuse_unfinished_work() {
   static_assert(!UnfinishedWork<Result>,
                 "redis_lock: a function that runs under a lock must not return a future or be a "
-                "coroutine. Wait for the work in that function, and return void");
+                "coroutine. Wait for the work in that function, and return void. A callback of "
+                "async_lock() can instead move its guard into the work");
 }
 
 }  // namespace redis_lock::detail
