@@ -1,12 +1,14 @@
 #pragma once
 
 // Detects parts of one process that were built with different versions of the library. The
-// constructor of Client runs the check.
+// constructor of Client runs the check. endpoint.hpp and options.hpp include this header, so that
+// each file of a program registers its version in the compiled form, too.
 
 #include <atomic>
 #include <stdexcept>
 #include <string>
 
+#include <redis_lock/detail/base/config.hpp>
 #include <redis_lock/version.hpp>
 
 namespace redis_lock::detail {
@@ -34,6 +36,8 @@ struct MetReleases {
 /// Throws std::logic_error if two different versions have been registered, because their functions
 /// are incompatible.
 inline void require_one_version() {
+  // The constructor of a static Client may run before the initializers of the compiled library.
+  MetReleases::add(REDIS_LOCK_VERSION);
   const int other = MetReleases::other;
   if (other == 0) return;
   const auto text = [](int release) {
