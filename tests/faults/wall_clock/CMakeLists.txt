@@ -24,3 +24,12 @@ if(text STREQUAL original)
 endif()
 file(CONFIGURE OUTPUT as_on_musl/${header} CONTENT "@text@" @ONLY)
 target_include_directories(system_waits_as_on_musl BEFORE PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/as_on_musl)
+
+# A condition variable that a library waits on as with glibc 2.28, and one that cannot be initialized.
+add_library(redis_lock_old_glibc_wait SHARED old_glibc_wait.cpp)
+set_target_properties(redis_lock_old_glibc_wait PROPERTIES CXX_VISIBILITY_PRESET hidden)
+target_include_directories(redis_lock_old_glibc_wait BEFORE PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/as_on_musl)
+target_link_libraries(redis_lock_old_glibc_wait PRIVATE redis_lock::redis_lock redis_lock_warnings)
+redis_lock_test(condition_variable FRAMEWORK plain LABEL faults SOURCES condition_variable.cpp)
+target_link_libraries(condition_variable PRIVATE redis_lock_old_glibc_wait)
+target_link_options(condition_variable PRIVATE LINKER:--wrap=pthread_condattr_init,--wrap=pthread_cond_init)

@@ -10,6 +10,7 @@
 #include <condition_variable>
 #include <ctime>
 #include <mutex>
+#include <new>
 
 #include <redis_lock/detail/base/system.hpp>
 
@@ -27,15 +28,19 @@ class ConditionVariable : private std::condition_variable {
   using std::condition_variable::notify_one;
   using std::condition_variable::wait;
 
-#if !defined(_WIN32) && !defined(__APPLE__) && !defined(REDIS_LOCK_HAS_CLOCK_WAITS)
-  /// Replaces the native condition variable, whose clock is fixed when it is initialized.
-  ConditionVariable() noexcept {
+#if !defined(_WIN32) && !defined(__APPLE__)
+  /// Replaces the native condition variable, whose clock is fixed when it is initialized. That is
+  /// needed even if this file's waits name their clock, because code that was built for an older
+  /// glibc may wait on the same object. Throws std::bad_alloc on systems that allocate here, such
+  /// as FreeBSD.
+  ConditionVariable() {
     pthread_condattr_t attributes;
-    ::pthread_condattr_init(&attributes);
+    if (::pthread_condattr_init(&attributes) != 0) throw std::bad_alloc{};
     ::pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC);
     ::pthread_cond_destroy(native_handle());
-    ::pthread_cond_init(native_handle(), &attributes);
+    const int error = ::pthread_cond_init(native_handle(), &attributes);
     ::pthread_condattr_destroy(&attributes);
+    if (error != 0) throw std::bad_alloc{};
   }
 #endif
 
@@ -46,7 +51,7 @@ class ConditionVariable : private std::condition_variable {
     const auto end = system::monotonic_time_after(duration);
     ::pthread_cond_clockwait(native_handle(), guard.mutex()->native_handle(), CLOCK_MONOTONIC,
                              &end);
-#elif defined(_WIN32) && !defined(WIN_PTHREADS_H)
+#elif !defined(REDIS_LOCK_HAS_POSIX_THREADS)
     (void)wait_for(guard, duration);  // Windows itself takes only relative timeouts
 #elif defined(_WIN32) || defined(__APPLE__)
     const auto timeout = system::to_timespec(duration);
