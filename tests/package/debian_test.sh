@@ -72,6 +72,11 @@ if grep -q 'CPACK_COMPONENTS_ALL ".*command' "$build/CPackConfig.cmake"; then
   expect_files "$work/command/usr" bin/redis-lock share/man/man1/redis-lock.1.gz \
     share/{bash-completion/completions/redis-lock,zsh/vendor-completions/_redis-lock,fish/vendor_completions.d/redis-lock.fish} \
     share/doc/redis-lock/{copyright,changelog.gz,changelog.Debian.gz}
+  # The licenses of CLI11 and nlohmann/json require their notices and conditions beside the program.
+  for words in "University of Cincinnati" "Neither the name of the copyright holder" \
+    "Niels Lohmann" "this permission notice shall be included"; do
+    expect_words "$(<"$work/command/usr/share/doc/redis-lock/copyright")" "$words"
+  done
   "$here/manual_test.sh" "$work/command/usr" redis-lock
   [[ ! -e $work/command/usr/include ]] || fail "headers are in the package redis-lock"
   "$work/command/usr/bin/redis-lock" --version
