@@ -34,7 +34,7 @@ from conan import ConanFile
 
 class SystemOpenssl(ConanFile):
     name = "openssl"
-    version = "3.0.0"
+    version = "4.0.0"  # the latest major version that the recipe must accept
 
     def package_info(self):
         for name in ("ssl", "crypto"):

@@ -45,7 +45,7 @@ class RedisLock(ConanFile):
     def requirements(self):
         self.requires("hiredis/[>=1.0 <2]", transitive_headers=True, transitive_libs=True)
         if self.options.with_tls:
-            self.requires("openssl/[>=1.1.1 <4]", transitive_headers=True, transitive_libs=True)
+            self.requires("openssl/[>=1.1.1 <5]", transitive_headers=True, transitive_libs=True)
 
     def validate(self):
         check_min_cppstd(self, 23)
