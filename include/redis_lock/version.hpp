@@ -7,7 +7,7 @@
 /// Increases with incompatible changes.
 #define REDIS_LOCK_VERSION_MAJOR 3
 /// Increases with new features.
-#define REDIS_LOCK_VERSION_MINOR 0
+#define REDIS_LOCK_VERSION_MINOR 1
 /// Increases with bug fixes.
 #define REDIS_LOCK_VERSION_PATCH 0
 
