@@ -63,6 +63,21 @@ TEST_F(PauseAfterRestart, LetsTheStandInPrecedeAPoller) {
   both.expect_poller_to_follow_the_unlock();
 }
 
+TEST_F(PauseAfterRestart, LetsAWaiterNeitherMissASignalNorUseItEarly) {
+  servers.block();
+  auto is_granted = std::async(std::launch::async, [&] { return lock.try_lock_for(1min); });
+  ASSERT_TRUE(servers.are_waiting(1));
+  const Stopwatch watch;
+  server.restart();
+  ASSERT_TRUE(is_pausing());
+  // Do not wait for the BLPOP that follows the pause.
+  (void)eventually([&] { return redis.info("blocked_clients") == 1; }, pause / 2);
+  redis.command("LPUSH", servers.signal(), 1);
+  redis.command("DEL", servers.signal());  // as if it had expired
+  EXPECT_TRUE(is_granted.wait_for(soon) == std::future_status::ready && is_granted.get());
+  EXPECT_GE(watch.elapsed(), pause);
+}
+
 TEST_F(PauseAfterRestart, CountsFromTheFirstAcceptedWrite) {
   proxy.refuse_connections();
   server.restart();

@@ -109,7 +109,9 @@ TEST_F(ErasedHolder, IsAwaitedWithAClaim) {
   LockActor waiter{role, Client{proxy.uri("retry_for=1m&command_timeout=1m")}, name,
                    leased_for(1h)};
   auto has_entered = start_waiting(waiter);
+  const auto attempts = proxy.seen("SET");
   server.restart();
+  ASSERT_TRUE(eventually([&] { return proxy.seen("SET") > attempts; })) << "the pause has ended";
   EXPECT_TRUE(servers.are_waiting(1));
   proxy.pause();
   redis.command("LPUSH", servers.signal(), 1);

@@ -215,6 +215,17 @@ TEST_F(StandInOfALock, IsReleasedWithRetries) {
   EXPECT_FALSE(redis.exists(key));
 }
 
+TEST_F(StandInOfALock, IsReleasedWithoutWaitingByADeferredUnlock) {
+  LockActor holder{role, Client{proxy.uri(patient)}, name, quiet(deferred(renewed_for(1h)))};
+  holder.acquire();
+  ASSERT_TRUE(restart());
+  proxy.pause();
+  auto release = holder.start_release();
+  EXPECT_EQ(release.wait_for(soon), std::future_status::ready);
+  proxy.resume();
+  EXPECT_TRUE(servers.comes_free(soon));
+}
+
 TEST_F(StandInOfALock, IsReleasedAfterAnAsynchronousWait) {
   Lock lock{client, name, quiet()};
   std::promise<std::unique_lock<Lock>> granted;

@@ -20,8 +20,8 @@ inline constexpr std::string_view placeholder_suffix{"\x1fkept"};
 /// The last four of the 32 digits in the id of a lock on a borrowed connection. Only WaitRule reads
 /// this mark, so another id that ends in the same way by chance cannot affect mutual exclusion.
 inline constexpr std::string_view borrowed_mark{"b0b0"};
-/// The last four digits in the id of a StandIn. Only RestartRule reads this mark, so another id that
-/// ends in the same way by chance can only prolong a wait.
+/// The last four digits in the id of a StandIn. Only RestartRule reads this mark, so another id
+/// that ends in the same way by chance can only prolong a wait.
 inline constexpr std::string_view stand_in_mark{"51de"};
 
 /// Returns the id of the stand-in for the holder `id`. It differs from `id`, even if that has the

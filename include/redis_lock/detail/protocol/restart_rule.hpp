@@ -55,7 +55,7 @@ class RestartRule {
 
   /// Appends the restart check for the lock of `attempt`. It reads the keys with a probe, which
   /// needs no right that a waiter lacks. The probe also writes, and the first reply has the run_id,
-  /// so the check serves the RestartPause too. Redis before 7.0 takes only one section in each INFO.
+  /// so the check serves the RestartPause too. Before Redis 7.0, INFO takes only one section.
   static void add_check(Commands& commands, const AcquireAttempt& attempt) {
     const auto& keys = attempt.keys;
     commands.add({"INFO", "server"}).add({"INFO", "persistence"});
