@@ -126,11 +126,6 @@ build() {
   if [[ $preset == gcc && " ${stages[*]} " == *" databases "* ]]; then
     targets=(--target all redis_lock_databases_test)
   fi
-  if [[ $preset == gcc ]]; then
-    g++ -shared -fPIC tests/support/huge_pages.cpp -o build/huge_pages.so || return
-    # LD_PRELOAD cannot hold a path with a space, but LD_LIBRARY_PATH can.
-    local -x LD_LIBRARY_PATH=$PWD/build${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH} LD_PRELOAD=huge_pages.so
-  fi
   cmake --build --preset "$preset" "${targets[@]}" || return
   local with_hiredis_1
   case $preset in

@@ -9,7 +9,7 @@ trap 'rm -r "$project"' EXIT
 cd "$project"
 mkdir -p bin cmake tests/support
 cp "$tests/run.sh" tests
-cp "$tests"/support/{*.sh,huge_pages.cpp} tests/support
+cp "$tests"/support/*.sh tests/support
 PATH=$project/bin:$PATH
 
 # write_script <file>: makes a script of the standard input.
