@@ -132,12 +132,12 @@ TEST_F(Rights, MatchTheDocumentation) {
   EXPECT_EQ(rights::endpoint, "+select +client|setname");
 }
 
-TEST_F(Rights, OfTheFrontPageWorkAsWritten) {
-  const auto text = section_of("deploying.md", "A user for the locks");
+TEST_F(Rights, OfTheManualWorkAsWritten) {
+  const auto text = section_of("acl.md", "Minimum ACL");
   const auto begin = text.find("\nACL SETUSER ");
   ASSERT_NE(begin, std::string::npos);
   const auto line = text.substr(begin, text.find("\n```", begin) - begin);
-  EXPECT_THAT(line, ::testing::EndsWith(" >password " + rights::locks + ' ' + rights::once));
+  EXPECT_THAT(line, ::testing::EndsWith(" >password " + rights::locks));
   std::istringstream words{line};
   const auto reply = redis.try_send({std::istream_iterator<std::string>{words}, {}});
   ASSERT_FALSE(reply.is_error()) << reply.text;
