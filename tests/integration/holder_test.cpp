@@ -3,6 +3,8 @@
 
 #include <deque>
 
+#include <gtest/gtest-spi.h>
+
 #include <redis_lock/detail/quorum/node_request.hpp>
 
 #include "async.hpp"
@@ -108,6 +110,38 @@ TEST(TimedQuorumWait, NudgesItsNodeAtTheDeadline) {
     EXPECT_FALSE(lock.try_lock_for(200ms));
     return is_nudged.load();
   }));
+}
+
+/// Tests the helper expect_grant_at_deadline(), which must not hide a fault of the library.
+class GrantAtDeadline : public ::testing::Test {
+ protected:
+  /// Runs the helper on rounds that end late, with the outcome of `end()`.
+  void run_late_rounds(const std::function<bool()>& end) {
+    expect_grant_at_deadline(0ms, [&] {
+      ++rounds;
+      std::this_thread::sleep_for(redis_lock::detail::timing::late_grant_margin);
+      return end();
+    });
+  }
+
+  int rounds = 0;
+};
+
+TEST_F(GrantAtDeadline, IsRepeatedTwiceAndNotInSilence) {
+  ::testing::internal::CaptureStdout();
+  run_late_rounds([&] { return rounds == 3; });
+  EXPECT_THAT(::testing::internal::GetCapturedStdout(),
+              ::testing::MatchesRegex("Repeating.*Repeating.*"));
+}
+
+TEST_F(GrantAtDeadline, IsNotRepeatedThreeTimes) {
+  EXPECT_NONFATAL_FAILURE(run_late_rounds([&] { return rounds == 4; }), "timed out");
+}
+
+TEST_F(GrantAtDeadline, IsNotRepeatedAfterAnError) {
+  const auto time_out = []() -> bool { throw std::system_error(errc::timed_out); };
+  EXPECT_EQ(error_of([&] { run_late_rounds(time_out); }), errc::timed_out);
+  EXPECT_EQ(rounds, 1);
 }
 
 /// The parameter is the way in which the caller gives its limit.

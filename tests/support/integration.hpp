@@ -8,6 +8,7 @@
 #include <fstream>
 #include <functional>
 #include <future>
+#include <iostream>
 #include <iterator>
 #include <memory>
 #include <mutex>
@@ -188,20 +189,25 @@ void expect_waits_to_end_on_time(Redis& server, const TryFor& try_for) {
 }
 
 /// Expects that a timed wait gets a lock that it finds free only at its `limit`. `round()` prepares
-/// such a wait, runs it, and returns whether it got the lock. A round that throws Error has failed.
+/// such a wait, runs it, and returns whether it got the lock. Its exceptions reach the caller.
 ///
-/// If the machine stalls at the deadline, the library must give up. So a failed round is repeated,
-/// within `patience`, if it has lasted at least `limit` plus late_grant_margin.
+/// If the machine stalls at the deadline, the library must give up. So a round that returns false
+/// is repeated if it has lasted at least `limit` plus late_grant_margin. A rare fault can look like
+/// a stall, so there are at most two repeats, and each is printed.
 template <class Round>
 void expect_grant_at_deadline(milliseconds limit, const Round& round) {
-  bool is_granted = false;
-  std::error_code error;
-  EXPECT_TRUE(eventually([&] {
+  for (int repeats_left = 2;; --repeats_left) {
     const Stopwatch watch;
-    error = error_of([&] { is_granted = round(); });
-    return is_granted || watch.elapsed() < limit + redis_lock::detail::timing::late_grant_margin;
-  })) << "each round has ended late";
-  EXPECT_TRUE(is_granted) << (error ? error.message() : "the wait has timed out");
+    if (round()) return;
+    const auto late = watch.elapsed() - limit;
+    const auto outcome =
+        "the wait has timed out " + std::to_string(late.count()) + " ms after its limit";
+    if (late < redis_lock::detail::timing::late_grant_margin || repeats_left == 0) {
+      ADD_FAILURE() << outcome;
+      return;
+    }
+    std::cout << "Repeating the round, because " << outcome << '\n';
+  }
 }
 
 /// A name of its own on the shared server, seen through the library and through a plain client.
