@@ -90,8 +90,8 @@ class RestartRule {
     return uptime_of(info) < now - found_held_at_ + std::chrono::seconds{1};
   }
 
-  /// Returns whether the server has replied to INFO without claiming an AOF. Dragonfly, Garnet and
-  /// Kvrocks have no such field.
+  /// Returns whether the server has replied to INFO without claiming an AOF. Garnet, Kvrocks and
+  /// Dragonfly before 2.2 have no such field.
   [[nodiscard]] static bool shows_no_aof(const Reply& info) {
     return !info.is_error() && info_field(info, "aof_enabled") != "1";
   }
