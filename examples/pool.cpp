@@ -68,7 +68,7 @@ void deposit(const redis_lock::Client& client, Pool& pool, const std::string& id
 int main(int argc, char** argv) try {
   std::signal(SIGPIPE, SIG_IGN);  // hiredis raises it if a connection of the pool is broken
 
-  // The URI stands in for the program's configuration file.
+  // The URI takes the place of the program's configuration file.
   const auto uri = redis_lock::Endpoint::parse(redis_url(argc, argv));
   if (uri.tls || uri.sentinel || !uri.cluster.empty() || !uri.username.empty())
     throw std::runtime_error{"this example needs a single server without TLS or a user name"};

@@ -1,5 +1,5 @@
 // Shares one access token among all hosts of a service. The provider chooses the token's lifetime,
-// and revokes a token when it issues the next one. A database stands in for the provider.
+// and revokes a token when it issues the next one. A database imitates the provider.
 // The optional second argument is the lifetime of its tokens in seconds, by default 3600.
 //
 // Prints:

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Puts an existing job behind each scheduled recipe, and starts the recipe on two hosts. The job is
-# the script of docs/command.md, and it has its own REDIS_URL and PATH. Stand-ins replace cron,
+# the script of docs/command.md, and it has its own REDIS_URL and PATH. Mocks replace cron,
 # systemd, Docker and Kubernetes. recipes_test.sh runs this script.
 set -euo pipefail
 
@@ -106,7 +106,7 @@ as_systemd() {
   done <<<"$1"
 }
 
-# Like Docker, this stand-in passes on only the variables that -e names.
+# Like Docker, this mock passes on only the variables that -e names.
 mkdir "$folder/own"
 program own/docker <<END
 #!/bin/bash

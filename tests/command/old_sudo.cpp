@@ -1,4 +1,4 @@
-// A stand-in for sudo before 1.9.13, which Debian 12 does not have. Installed as set-user-ID root,
+// A mock of sudo before 1.9.13, which Debian 12 does not have. Installed as set-user-ID root,
 // it runs its arguments as root, and passes on signals. Like that sudo, it drops a signal that
 // kill() has sent from its own process group.
 //

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # For the tests of the recipes: copies the recipes from the pages into a temporary $folder, which
-# stands in for the folders of a host. Redis is at $REDIS_URL, and the program at $REDIS_LOCK.
+# takes the place of the folders of a host. Redis is at $REDIS_URL, and the program at $REDIS_LOCK.
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 folder=$(mktemp -d)

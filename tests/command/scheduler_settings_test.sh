@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks when the recipes start a job, and how systemd stops it. The stand-ins of
+# Checks when the recipes start a job, and how systemd stops it. The mocks of
 # existing_job_test.sh ignore these settings. recipes_test.sh runs this script.
 set -euo pipefail
 

@@ -10,7 +10,7 @@ namespace {
 enum class SudoVersion { installed, old, with_pty };
 
 /// The first parameter is the `hidepid` of /proc. With 2, /proc hides sudo and its program from the
-/// user. The stand-in old_sudo.cpp plays the versions that are not installed.
+/// user. The mock old_sudo.cpp plays the versions that are not installed.
 class UnderSudo : public CommandTest,
                   public ::testing::WithParamInterface<std::tuple<int, SudoVersion>> {
  protected:
@@ -22,7 +22,7 @@ class UnderSudo : public CommandTest,
   }
 
   /// Runs `script` under sudo, with the pid of redis-lock in the variable `supervisor`. The rule for
-  /// sudo and the set-user-ID stand-in exist only in private mounts.
+  /// sudo and the set-user-ID mock exist only in private mounts.
   void start_under_sudo(const std::string& grace, const std::string& script,
                         bool has_terminal = false) {
     const auto [hidepid, version] = GetParam();

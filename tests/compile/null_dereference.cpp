@@ -1,5 +1,5 @@
 // For g++ -O2 -Wnull-dereference: the warning is off inside a public header, and on again after it.
-// The first function stands in for the library, whose false alarms depend on the version of g++.
+// The first function imitates the library, whose false alarms depend on the version of g++.
 
 // NOLINTBEGIN(clang-analyzer-core.NullDereference)
 #include <redis_lock/detail/base/hide_macros.hpp>

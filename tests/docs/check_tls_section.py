@@ -32,16 +32,16 @@ def first_block(page: str, heading: str, language: str) -> str:
 
 
 def paste(commands: str, folder: Path, cmake: str, build: str) -> None:
-    """Runs the commands in `folder`, whose subfolder "prefix" stands in for /usr/local."""
+    """Runs the commands in `folder`, whose subfolder "prefix" takes the place of /usr/local."""
     prefix = folder / "prefix"
     install = shlex.join(["command", cmake, "--install", build, "--prefix", str(prefix)])
-    stand_ins = ("apt-get() { :; }\n"
-                 f'cmake() {{ [[ $1 != --install ]] || {install} "${{@:3}}" >/dev/null; }}\n')
+    mocks = ("apt-get() { :; }\n"
+             f'cmake() {{ [[ $1 != --install ]] || {install} "${{@:3}}" >/dev/null; }}\n')
     # `set -e` ignores a failure before &&.
     checked = "".join(f"{line}\n(($? == 0))\n" for line in commands.splitlines())
     environment = dict(os.environ, PATH=f"{prefix}/bin:{os.environ['PATH']}",
                        PKG_CONFIG_PATH=f"{prefix}/share/pkgconfig")
-    subprocess.run(["bash", "-exc", stand_ins + checked], cwd=folder, env=environment, check=True)
+    subprocess.run(["bash", "-exc", mocks + checked], cwd=folder, env=environment, check=True)
 
 
 def logged_writes(folder: Path) -> str:

@@ -45,7 +45,7 @@ inline replace_id() {
 }
 
 /* Replaces the current connection by the old one in the queue `line`, at the same position. */
-inline stand_in(line) {
+inline join_queue(line) {
   n = len(line);
   do
   :: n > 0 ->
@@ -74,9 +74,9 @@ inline leave_connection(sent_last) {
      :: is_within_blpop -> connection[OLD].stage = connection[OWN].stage
      :: else -> connection[OLD].stage = sent
      fi;
-     stand_in(queue);
+     join_queue(queue);
 #ifdef WRITERS
-     stand_in(entered_queue)
+     join_queue(entered_queue)
 #endif
   fi;
   forget_reply()

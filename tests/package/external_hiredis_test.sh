@@ -15,7 +15,7 @@ app=$work/app build=$work/build
 rm -rf "$work"
 mkdir -p "$app/third_party/hiredis"
 
-# A stand-in for the source of hiredis. The program can tell its header and library from the system's.
+# A mock of the source of hiredis. The program can tell its header and library from the system's.
 cat >"$app/third_party/hiredis/CMakeLists.txt" <<'END'
 cmake_minimum_required(VERSION 4.4)
 project(hiredis LANGUAGES C)

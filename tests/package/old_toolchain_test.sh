@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # With a compiler or CMake that is too old, the README's two commands and the CMake files stop with
-# one message, and nothing is installed. Stand-ins make this machine's toolchain look old.
+# one message, and nothing is installed. Mocks make this machine's toolchain look old.
 # what_is_missing/ tests the installed package.
 #   old_toolchain_test.sh <folder of the project> <directory to work in> <C++ compiler>
 #                         <option of cmake>...
@@ -12,8 +12,8 @@ project=$1 work=$2 compiler=$3
 shift 3
 check=$project/cmake/check_toolchain.sh
 
-# stand_in <folder> <program> <command>: writes a program that runs the command.
-stand_in() {
+# write_mock <folder> <program> <command>: writes a program that runs the command.
+write_mock() {
   mkdir -p "$work/$1"
   printf '#!/bin/sh\n%s\n' "$3" >"$work/$1/$2"
   chmod +x "$work/$1/$2"
@@ -34,10 +34,10 @@ expect_accepted() {
 }
 
 rm -rf "$work"
-stand_in old_compiler g++ "exec '$compiler' -include '$project/tests/package/old_libstdcxx.inc' \"\$@\""
-stand_in old_cmake cmake 'echo cmake version 4.3.9'
-stand_in later_cmake cmake 'echo cmake version 4.10.0'
-stand_in apt apt-get "touch '$work/installed'; exit 1"
+write_mock old_compiler g++ "exec '$compiler' -include '$project/tests/package/old_libstdcxx.inc' \"\$@\""
+write_mock old_cmake cmake 'echo cmake version 4.3.9'
+write_mock later_cmake cmake 'echo cmake version 4.10.0'
+write_mock apt apt-get "touch '$work/installed'; exit 1"
 
 expect_accepted "$check" "$compiler"
 expect_accepted env PATH="$work/later_cmake:$PATH" "$check" "$compiler"

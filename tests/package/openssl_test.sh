@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # TLS is on if the build can link OpenSSL, CMake says so, and nothing else depends on OpenSSL. Empty
-# archives stand in for the compiled libraries.
+# archives imitate the compiled libraries.
 #   openssl_test.sh <folder of the project> <directory to work in> <option of cmake>...
 set -euo pipefail
 # shellcheck source=tests/package/checks.sh

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # examples/quickstart.sh runs on a machine that has c++ but not g++, valkey-server but not
-# redis-server, and neither pkg-config nor apt-get. Stand-ins replace the check of the toolchain, and the build.
+# redis-server, and neither pkg-config nor apt-get. Mocks replace the check of the toolchain, and the build.
 #   quickstart_test.sh <folder of the project>
 set -euo pipefail
 source "$(dirname "$0")/checks.sh"
@@ -33,7 +33,7 @@ for prefix in homebrew usr usr/local; do
     "$work/examples/quickstart.sh" || fail "does not use the hiredis in $prefix"
 done
 
-# A URI with TLS needs OpenSSL, which the rewritten script does not find. Stand-ins record the installation.
+# A URI with TLS needs OpenSSL, which the rewritten script does not find. Mocks record the installation.
 printf '#!/bin/sh\necho 0\n' >"$work/tools/id"
 printf '#!/bin/sh\necho "$*" >>"%s"\n' "$work/installed" >"$work/tools/apt-get"
 printf '#!/bin/sh\n' | tee "$work/tools/cmake" >"$work/build/quickstart/examples/quickstart"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # examples/quickstart.sh and tests/run.sh in a folder whose name has spaces and that their user cannot write to: the
-# former builds elsewhere, the latter says what it needs. A stand-in for cmake shows where it would build.
+# former builds elsewhere, the latter says what it needs. A mock of cmake shows where it would build.
 #   read_only_test.sh <folder of the project>
 set -euo pipefail
 source "$(dirname "$0")/checks.sh"
@@ -21,7 +21,7 @@ as_user() {
 mkdir -p "$project" "$work/tools" "$work/home"
 cp -R "$1/examples" "$1/tests" "$project"
 mkdir "$project/cmake"
-cp "$(type -P true)" "$project/cmake/check_toolchain.sh"  # it would refuse the stand-in
+cp "$(type -P true)" "$project/cmake/check_toolchain.sh"  # it would refuse the mock
 # cmake -S … -B <build> …, and cmake --build <build> …
 cat >"$work/tools/cmake" <<'END'
 #!/bin/sh

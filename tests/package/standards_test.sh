@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The targets raise a project's standard to C++23, also for the compiled library, and keep a later
 # one. The scan for modules is off for the library, and stays as it was for the project. A short
-# header stands in for the library's code.
+# header takes the place of the library's code.
 #   standards_test.sh <folder of the project> <directory to work in> <option of cmake>...
 set -euo pipefail
 # shellcheck source=tests/package/checks.sh

@@ -64,7 +64,7 @@ expect_cmake_says "$on" 'find_package(OpenSSL)' 'add_library(zlib INTERFACE)' \
   'add_library(own::zlib ALIAS zlib)' 'target_link_libraries(OpenSSL::Crypto INTERFACE own::zlib)' \
   "$with_command"
 
-# These headers stand in for those of LibreSSL, which lack OPENSSL_thread_stop().
+# These headers imitate those of LibreSSL, which lack OPENSSL_thread_stop().
 echo '#define OPENSSL_VERSION_NUMBER 0x20000000L' >"$work/libressl/openssl/opensslv.h"
 echo 'int SSL_read_ex(void*, void*, int, void*);' >"$work/libressl/openssl/ssl.h"
 touch "$work/libressl/openssl/crypto.h"

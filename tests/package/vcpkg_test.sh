@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the vcpkg port, which must pass vcpkg's post-build checks, and uses it with CMake and
 # pkg-config. Needs vcpkg in PATH, and VCPKG_ROOT. Downloads nothing: the system's hiredis and OpenSSL
-# stand in for vcpkg's.
+# take the place of vcpkg's.
 #   vcpkg_test.sh <folder of the project> <directory to work in>
 set -euo pipefail
 source "$(dirname "$0")/checks.sh"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The warning options of a project that uses redis_lock do not stop the compiled library, but those
-# of redis_lock's own build do. A short header with warnings stands in for the library's code.
+# of redis_lock's own build do. A short header with warnings takes the place of the library's code.
 #   warnings_test.sh <folder of the project> <directory to work in> <option of cmake>...
 set -euo pipefail
 # shellcheck source=tests/package/checks.sh

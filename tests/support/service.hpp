@@ -16,7 +16,7 @@
 
 namespace redis_lock_test {
 
-/// A listening socket with its own thread, which stands in for Redis. The derived class serves the
+/// A listening socket with its own thread, which imitates Redis. The derived class serves the
 /// connections.
 class Service {
  public:

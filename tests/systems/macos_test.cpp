@@ -44,7 +44,7 @@ extern "C" int pthread_cond_timedwait_relative_np(pthread_cond_t* condition, pth
 namespace redis_lock_test {
 namespace {
 
-/// Returns whether `socket` has the option that stands in for SO_NOSIGPIPE.
+/// Returns whether `socket` has the option that imitates SO_NOSIGPIPE.
 bool has_sigpipe_disabled(int socket) {
   int value = 0;
   socklen_t size = sizeof value;

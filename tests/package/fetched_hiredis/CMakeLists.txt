@@ -3,7 +3,7 @@
 cmake_minimum_required(VERSION 4.4)
 project(fetched_hiredis LANGUAGES CXX)
 
-# A stand-in for the source of hiredis 1.4.1, with only the parts that CMake reads.
+# A mock of the source of hiredis 1.4.1, with only the parts that CMake reads.
 set(source "${CMAKE_CURRENT_BINARY_DIR}/any name")
 file(WRITE "${source}/hiredis.h" "
 #define HIREDIS_MAJOR 1
