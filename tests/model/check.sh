@@ -178,6 +178,21 @@ restart-no-wake-up       | restart | safe        | $deadlock  | -DSIGNALS_ONLY -
 restart-no-timeout       | restart | safe        | $deadlock  | -DCRASHES=1 -DNO_TIMEOUT
 restart-limit-new-caller | restart | safe        | $not_alone | -DCOUNT_NEW_CALLER
 restart-limit-resend     | restart | safe        | $not_alone | -DCOUNT_RESEND
+
+restart-stand-in         | restart | safe served | holds       | -DSTAND_INS -DCRASHES=1
+restart-stand-in-signals | restart | safe served | holds       | -DSTAND_INS -DSIGNALS_ONLY
+restart-stand-in-others  | restart | safe        | holds       | -DSTAND_INS -DNEW_CLIENTS -DRESETS=1
+restart-no-stand-in      | restart | safe        | $not_alone  | -DSTAND_INS -DNO_STAND_IN
+restart-no-pause         | restart | safe        | $not_alone  | -DSTAND_INS -DNO_PAUSE
+restart-early-blpop      | restart | safe        | $not_alone  | -DSTAND_INS -DEARLY_BLPOP
+restart-replaces         | restart | safe        | $not_alone  | -DSTAND_INS -DNEW_CLIENTS -DREPLACES
+restart-same-server      | restart | safe        | $not_honest | -DSTAND_INS -DRESETS=1 -DSAME_SERVER
+restart-silent-release   | restart | safe        | $deadlock   | -DSTAND_INS -DSIGNALS_ONLY -DSILENT_RELEASE
+restart-overtaken        | restart | safe        | $deadlock   | -DSTAND_INS -DSIGNALS_ONLY -DOVERTAKEN
+restart-limit-new-client | restart | safe        | $not_alone  | -DSTAND_INS -DNEW_CLIENTS -DCOUNT_NEW_CALLER
+restart-limit-late       | restart | safe        | $not_alone  | -DSTAND_INS -DLATE_STAND_IN
+restart-limit-told       | restart | safe        | $not_alone  | -DSTAND_INS -DCOUNT_TOLD
+restart-limit-reset      | restart | safe        | $not_honest | -DSTAND_INS -DRESETS=1 -DCOUNT_RESET
 "
 
 fail() {

@@ -1,6 +1,6 @@
-/* A model of the restart rule of redis_lock::Lock, for the model checker SPIN. SPIN explores every
- * interleaving of three processes and a server that restarts once without its keys. lock.pml models
- * the rest of the protocol.
+/* A model of a restart for redis_lock::Lock, for the model checker SPIN: the rule for waiters, the
+ * stand-in and the pause. SPIN explores every interleaving of three processes and a server that
+ * restarts once without its keys. lock.pml models the rest of the protocol.
  *
  *   tests/model/check.sh <name>   runs one of the tests below
  *
@@ -21,18 +21,36 @@
  *          wakes the first waiter if that waiter is monitored.
  * Drop     With DROPS, the connection of a waiter may break although the server keeps running.
  *
+ * By default, no thread watches a holder, so only the rule for waiters protects it. STAND_INS adds:
+ *
+ * Stand-in A holder's Client checks the key. If the key is gone, and another server process replies
+ *          than the one that last confirmed the lease, a second command sets the stand-in, unless
+ *          the lock has a holder by then. The unlock releases the stand-in. If the unlock has
+ *          overtaken that second command, the Client releases the stand-in afterwards. A stand-in
+ *          may expire once its holder has crashed, or no longer relies on the erased lease.
+ * Pause    After the restart, no process makes an attempt until the pause has ended. A waiter that
+ *          would begin with the BLPOP of the rule checks again after the pause.
+ * Newcomer With NEW_CLIENTS, an acquisition may use a new Client, which does not pause.
+ * Reset    With RESETS, an operator may free the lock of a working holder, or its stand-in.
+ *
  * WHAT IS LEFT OUT
  *
  * The model has no durations, so it assumes that no holder's lease is longer than a waiter's lease,
  * or than 30 s. A signal never expires, and no wait has a deadline or is cancelled. The server has
  * no AOF. A holder's lease ends only after a crash or the restart. A waiter knows exactly whether
  * the server has restarted; tests/unit/restart_rule_test.cpp tests how it infers that from INFO.
+ * The model also assumes that the pause outlasts the two commands of each holder's Client, and that
+ * the holder's Client has noticed a reset before the server restarts.
  *
  * WHAT IS CHECKED
  *
  * assert(alone)    No waiter that has found the lock held enters while the erased holder works with
  *                  a good lease. The rule promises nothing once a new caller has got the lock, or
  *                  once the unlock of an earlier holder has woken a waiter: see the limits below.
+ *                  With STAND_INS, no caller at all enters while that holder works, unless a new
+ *                  Client has got the lock during the pause. Nobody ever enters while a holder
+ *                  works whose key neither the restart nor a reset has removed.
+ * assert(honest)   No stand-in undoes a reset.
  * No deadlock      If no step is possible, each process has stopped or crashed.
  * ltl served       As long as any process waits, live processes keep getting the lock.
  *
@@ -43,6 +61,10 @@
  * restart-signals  The server restarts while a holder works. No lease ends, and no BLPOP times out.
  *                  So the holder's unlock alone wakes the waiters.
  *
+ * restart-stand-in          Like restart, with stand-ins and the pause.
+ * restart-stand-in-signals  Like restart-signals, with stand-ins and the pause.
+ * restart-stand-in-others   Stand-ins and the pause, with new Clients and one reset.
+ *
  * MUTATIONS
  *
  * Each mutation is a deliberate mistake. Its test passes if SPIN finds the error in brackets.
@@ -52,14 +74,28 @@
  * restart-probed           The probe monitors the BLPOP of the rule. [alone]
  * restart-no-wake-up       An unlock that finds the key gone wakes no waiter. [deadlock]
  * restart-no-timeout       The BLPOP of the rule has no timeout, and no holder wakes it. [deadlock]
+ * restart-no-stand-in      Callers pause, but no Client sets a stand-in. [alone]
+ * restart-no-pause         Clients set stand-ins, but no caller pauses. [alone]
+ * restart-early-blpop      The BLPOP of the rule begins during the pause. [alone]
+ * restart-replaces         A stand-in replaces the id of a new Client's holder. [alone]
+ * restart-same-server      A stand-in is set although the same server process replies. [honest]
+ * restart-silent-release   The release of a stand-in pushes no signal. [deadlock]
+ * restart-overtaken        A stand-in that is set after the unlock is not released. [deadlock]
  *
  * LIMITS
  *
- * These tests remove one exception from assert(alone), and pass if SPIN then finds the error.
+ * These tests remove one exception or assumption, and pass if SPIN then finds an error.
  *
  * restart-limit-new-caller  A new caller takes the erased lock, and its release wakes a waiter.
  * restart-limit-resend      The restart loses the reply to the previous holder's release. The
  *                           resent release finds the key gone, and wakes a waiter.
+ *
+ * These limits remain with stand-ins and the pause:
+ *
+ * restart-limit-new-client  A new Client takes the erased lock before the stand-in is set.
+ * restart-limit-late        The pause ends before the stand-in is set.
+ * restart-limit-told        A holder that knows of its loss works until its stand-in has expired.
+ * restart-limit-reset       The server restarts right after a reset, which a stand-in then undoes.
  */
 
 #define N 3
@@ -70,9 +106,13 @@
 #ifndef DROPS
 #define DROPS 0
 #endif
+#ifndef RESETS
+#define RESETS 0
+#endif
+#define stand_in_of(p) (NOBODY + 1 + p)
 
 /* The server. */
-byte lock = NOBODY; /* the process whose id is in the lock's key */
+byte lock = NOBODY; /* the process whose id is in the lock's key, or its stand-in */
 bool has_signal;
 byte queue[N] = NOBODY; /* the blocked processes, with the first waiter at index 0 */
 bool has_restarted;
@@ -89,6 +129,19 @@ bool follows_rule[N];  /* its BLPOP is the one that the rule has chosen */
 bool is_good[N];       /* the process works, and relies on its lease */
 bool has_crashed[N];
 
+#ifdef STAND_INS
+/* What the Client of each process knows. */
+bool is_watched[N];        /* it holds a lease or a stand-in, which it has not found lost */
+bool knows_new_server[N];  /* the restarted server has confirmed that lease or stand-in */
+mtype = { unsent, sent, overtaken };
+mtype request[N] = unsent; /* the command that sets the stand-in */
+bool is_pausing;
+
+bool was_reset[N]; /* only for the checks: a reset has ended the present hold of the process */
+byte resets = RESETS;
+hidden byte honest;
+#endif
+
 /* What only the checks know. */
 byte erased = NOBODY; /* the holder whose key the restart has erased, while its lease is good */
 bool is_excused;      /* one of the limits has let a caller in beside that holder */
@@ -102,6 +155,13 @@ hidden byte i, j, woken, alone;
 #else
 #define has_probe (is_monitored(0) || is_monitored(1) || is_monitored(2))
 #endif
+#if defined(STAND_INS) && !defined(NO_PAUSE)
+#define may_attempt (!is_pausing)
+#else
+#define may_attempt true
+#endif
+#define works(p) (is_good[p] && !has_crashed[p])
+#define is_sure(p) (is_good[p] && erased != p)
 
 /* Runs SET NX for the process p. */
 inline run_set(p) {
@@ -109,7 +169,9 @@ inline run_set(p) {
   :: lock == NOBODY ->
      lock = p;
      link[p] = granted;
-#ifndef COUNT_NEW_CALLER
+#if defined(NEW_CLIENTS) && !defined(COUNT_NEW_CALLER)
+     is_excused = is_excused || (erased != NOBODY && is_pausing)
+#elif !defined(STAND_INS) && !defined(COUNT_NEW_CALLER)
      is_excused = is_excused || (erased != NOBODY && !saw_holder[p])
 #endif
   :: else -> link[p] = refused
@@ -179,6 +241,35 @@ inline end_hold(p) {
   erased = (erased == p -> NOBODY : erased)
 }
 
+#ifdef STAND_INS
+inline stop_watching(p) {
+  is_watched[p] = false;
+  knows_new_server[p] = false;
+  was_reset[p] = false;
+  request[p] = (request[p] == sent -> overtaken : request[p])
+}
+
+inline release_stand_in() {
+  lock = NOBODY;
+#ifndef SILENT_RELEASE
+  push_signal()
+#endif
+}
+
+inline unlock() {
+  stop_watching(_pid);
+  if
+  :: lock == stand_in_of(_pid) -> link[_pid] = released; release_stand_in()
+  :: else -> run_release()
+  fi
+}
+#define may_enter (erased == NOBODY || has_crashed[erased] || is_excused)
+#else
+#define stop_watching(p) skip
+#define unlock() run_release()
+#define may_enter (!saw_holder[_pid] || erased == NOBODY || is_excused)
+#endif
+
 #ifdef NO_CHECK
 #define shows_erased_holder false
 #else
@@ -189,7 +280,10 @@ inline end_hold(p) {
 active [N] proctype Process() {
 start:
   if
-  :: d_step { is_acquiring[_pid] = true; run_set(_pid) }
+  :: d_step { may_attempt -> is_acquiring[_pid] = true; run_set(_pid) }
+#ifdef NEW_CLIENTS
+  :: d_step { !may_attempt -> is_acquiring[_pid] = true; run_set(_pid) }
+#endif
   :: goto stop
   fi;
 
@@ -202,8 +296,12 @@ start:
      }
   :: d_step {
        link[_pid] == granted ->
-       alone = (!saw_holder[_pid] || erased == NOBODY || is_excused);
+       alone = (may_enter && !is_sure(0) && !is_sure(1) && !is_sure(2));
        assert(alone);
+#ifdef STAND_INS
+       is_watched[_pid] = true;
+       knows_new_server[_pid] = has_restarted;
+#endif
        is_good[_pid] = true;
        is_acquiring[_pid] = false;
        saw_holder[_pid] = false;
@@ -212,12 +310,16 @@ start:
      }
      break
   :: d_step { /* the restart check */
+#ifdef EARLY_BLPOP
        link[_pid] == broken ->
+#else
+       link[_pid] == broken && (may_attempt || !shows_erased_holder) ->
+#endif
        follows_rule[_pid] = shows_erased_holder;
        link[_pid] = idle
      }
   :: d_step { /* the first attempt on a new connection */
-       link[_pid] == idle ->
+       link[_pid] == idle && (may_attempt || follows_rule[_pid]) ->
        release_abandoned_id();
        if
        :: follows_rule[_pid] -> run_blpop()
@@ -234,8 +336,8 @@ start:
   od;
 
   if
-  :: d_step { crashes > 0 -> crashes--; has_crashed[_pid] = true } goto stop
-  :: d_step { end_hold(_pid); run_release() }
+  :: d_step { crashes > 0 -> crashes--; has_crashed[_pid] = true; stop_watching(_pid) } goto stop
+  :: d_step { end_hold(_pid); unlock() }
   fi;
 
   do
@@ -243,7 +345,7 @@ start:
   :: d_step { link[_pid] == released -> link[_pid] = idle } break
   :: d_step {
        link[_pid] == gone ->
-#ifndef COUNT_RESEND
+#if !defined(STAND_INS) && !defined(COUNT_RESEND)
        is_excused = is_excused || erased != NOBODY;
 #endif
 #ifndef NO_WAKE_UP
@@ -259,6 +361,12 @@ stop:
   skip
 }
 
+#if defined(STAND_INS) && !defined(COUNT_RESET)
+#define has_unnoticed_reset any_process(was_reset)
+#else
+#define has_unnoticed_reset false
+#endif
+
 /* The faults, which need not happen. */
 active proctype Faults() {
   do
@@ -266,7 +374,7 @@ active proctype Faults() {
 #ifdef SIGNALS_ONLY
        !has_restarted && lock != NOBODY && is_good[lock] ->
 #else
-       !has_restarted ->
+       !has_restarted && !has_unnoticed_reset ->
 #endif
        erased = (lock != NOBODY && is_good[lock] -> lock : NOBODY);
        for (i : 0 .. N - 1) {
@@ -276,8 +384,22 @@ active proctype Faults() {
        }
        lock = NOBODY;
        has_signal = false;
+#ifdef STAND_INS
+       is_pausing = true;
+#endif
        has_restarted = true
      }
+#ifdef STAND_INS
+  :: d_step {
+       resets > 0 && (lock > NOBODY || (lock < NOBODY && is_good[lock])) ->
+       resets--;
+       woken = (lock > NOBODY -> lock - stand_in_of(0) : lock);
+       was_reset[woken] = is_watched[woken];
+       end_hold(woken);
+       lock = NOBODY;
+       push_signal()
+     }
+#endif
 #define drop(p) \
   d_step { drops > 0 && is_acquiring[p] -> drops--; leave_queue(p); link[p] = broken }
   :: drop(0)
@@ -287,17 +409,99 @@ active proctype Faults() {
   od
 }
 
+#ifdef STAND_INS
+#ifdef REPLACES
+#define may_set true
+#else
+#define may_set (lock == NOBODY)
+#endif
+#if defined(NO_STAND_IN)
+#define is_other_server(p) false
+#elif defined(SAME_SERVER)
+#define is_other_server(p) true
+#else
+#define is_other_server(p) (knows_new_server[p] != has_restarted)
+#endif
+
+/* Checks the key of the holder p, and finds it gone or taken. */
+inline find_loss(p) {
+  d_step {
+    is_watched[p] && request[p] == unsent && lock != p && lock != stand_in_of(p) ->
+    if
+    :: may_set && is_other_server(p) -> request[p] = sent
+    :: else -> stop_watching(p)
+    fi
+  }
+}
+
+/* Runs the command that sets the stand-in of the process p, and handles its reply. */
+inline set_stand_in(p) {
+  d_step {
+    request[p] != unsent ->
+    if
+    :: may_set && request[p] == sent ->
+       honest = !was_reset[p];
+       assert(honest);
+       lock = stand_in_of(p);
+       knows_new_server[p] = has_restarted
+    :: may_set && request[p] == overtaken ->
+       lock = stand_in_of(p);
+#ifndef OVERTAKEN
+       release_stand_in()
+#endif
+    :: !may_set && request[p] == sent -> stop_watching(p)
+    :: else
+    fi;
+    request[p] = unsent
+  }
+}
+
+#ifdef LATE_STAND_IN
+#define awaits_stand_in(p) false
+#else
+#define awaits_stand_in(p) (is_watched[p] && !knows_new_server[p])
+#endif
+
+/* The background threads of the Clients, and the end of the pause. */
+active proctype Clients() {
+end:
+  do
+  :: find_loss(0)
+  :: find_loss(1)
+  :: find_loss(2)
+  :: set_stand_in(0)
+  :: set_stand_in(1)
+  :: set_stand_in(2)
+  :: d_step {
+       is_pausing && !awaits_stand_in(0) && !awaits_stand_in(1) && !awaits_stand_in(2) ->
+       is_pausing = false
+     }
+  od
+}
+#endif
+
 #ifndef SIGNALS_ONLY
 /* The ends of leases, and the probe. */
 active proctype Timers() {
 end:
   do
   :: d_step { erased != NOBODY -> woken = erased; end_hold(woken) }
-  :: d_step { lock != NOBODY && has_crashed[lock] -> end_hold(lock); lock = NOBODY }
+  :: d_step { lock < NOBODY && has_crashed[lock] -> end_hold(lock); lock = NOBODY }
+#ifdef STAND_INS
+  :: d_step { /* a stand-in expires */
+#ifdef COUNT_TOLD
+       lock > NOBODY ->
+#else
+       lock > NOBODY && lock != stand_in_of(erased) ->
+#endif
+       woken = lock - stand_in_of(0);
+       stop_watching(woken);
+       lock = NOBODY
+     }
+#endif
   :: d_step { lock == NOBODY && has_probe -> push_signal() }
   od
 }
 #endif
 
-#define works(p) (is_good[p] && !has_crashed[p])
 ltl served { [] <> (!any_process(is_acquiring) || works(0) || works(1) || works(2)) }
