@@ -10,6 +10,7 @@
 
 #include <functional>
 #include <future>
+#include <mutex>
 
 #include <redis_lock/lock.hpp>
 
@@ -83,6 +84,18 @@ Candidate red_mutex_without_sleep(const Endpoint& endpoint) {
             return AnyLock{lock, [mutex] { mutex->unlock(); }};
           }};
 }
+
+/// Returns the mean time of a free RedMutex under std::lock_guard, in microseconds. Its sleeps last
+/// a random number of whole milliseconds, so a median would jump between two of them. They also
+/// make it too slow to take turns with the other locks.
+double guarded_red_mutex_time(const Endpoint& endpoint) {
+  constexpr int cycles = 50;
+  sw::redis::RedMutex mutex{connect_redis_plus_plus(endpoint), "red-guard"};
+  cycle(mutex);  // connects, and loads the scripts
+  const auto start = Clock::now();
+  for (int i = 0; i < cycles; ++i) const std::lock_guard guard{mutex};
+  return microseconds(Clock::now() - start) / cycles;
+}
 #endif
 
 /// Measures one repetition without contention. Each repetition has a new server and new locks, so
@@ -105,11 +118,15 @@ void measure_alone(Transport transport) {
   for (const auto& candidate : candidates) locks.push_back(candidate.make());
   const auto times = cycle_times(locks);
   const double floor_time = times.front();
-  for (std::size_t i = 0; i < locks.size(); ++i) {
-    const auto where = candidates[i].name + ", " + name_of(transport);
-    report("cycle_us", where, times[i]);
-    report("cycle_over_floor", where, times[i] / floor_time);
-  }
+  const auto report_cycle = [&](const std::string& name, double time) {
+    const auto where = name + ", " + name_of(transport);
+    report("cycle_us", where, time);
+    report("cycle_over_floor", where, time / floor_time);
+  };
+  for (std::size_t i = 0; i < locks.size(); ++i) report_cycle(candidates[i].name, times[i]);
+#ifdef REDIS_LOCK_WITH_REDMUTEX
+  report_cycle("RedMutex lock_guard", guarded_red_mutex_time(endpoint));
+#endif
 }
 
 /// Takes turns until `end`, and returns the wait for each turn in microseconds. A wait that is in

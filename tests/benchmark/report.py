@@ -64,7 +64,8 @@ def uncontended_table(with_red_mutex: bool) -> Table:
              ("redis_lock with `deferred_unlock`", "deferred_unlock"),
              ("redis_lock over your own hiredis connection", "borrowed")]
     if with_red_mutex:
-        locks.append(("`RedMutex`: `try_lock()` and `unlock()`", "RedMutex try_lock"))
+        locks += [("`RedMutex` under `std::lock_guard`", "RedMutex lock_guard"),
+                  ("`RedMutex`: `try_lock()` and `unlock()`", "RedMutex try_lock")]
 
     def cells(name: str, transport: str) -> list[Cell]:
         case = f"{name}, {transport}"
