@@ -178,6 +178,10 @@ def many_locks_table() -> Table:
         ["CPU that a process uses when a node of its 1,000 `QuorumLock`s restarts without its data", "ms",
          ("rejoin_cpu_ms", "1,000 locks")],
         ["The same with 10,000 locks, relative to 1,000", "time ratio", ("rejoin_cpu_growth", "10,000 over 1,000")],
+        ["From a restart without data until 10,000 stand-ins are in place, with a round trip of 1 ms", "ms",
+         ("stand_ins_ms", "10,000 locks")],
+        ["CPU that the process uses for those stand-ins", "ms", ("stand_ins_cpu_ms", "10,000 locks")],
+        ["The same with 1,000 stand-ins", "ms", ("stand_ins_cpu_ms", "1,000 locks")],
         ["Acquiring 1,500 free locks at once with `async_lock()` and a round trip of 100 ms, relative to 1,500 raw "
          "connections", "time ratio", ("burst_over_raw", "1500 locks")],
         ["Longest time from a crashed holder's expiry to the grant, for 1,000 locks that expire within a second, with "

@@ -17,8 +17,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 results=build/benchmark
 binaries=build/gcc/tests/benchmark
-all_parts=(comparison requests operations handoff waiting quorum rejoin shared fairness transfers deadlines commands
-  renewal failover tls compile_time)
+all_parts=(comparison requests operations handoff waiting quorum rejoin stand_ins shared fairness transfers deadlines
+  commands renewal failover tls compile_time)
 source tests/support/common.sh
 
 # time_compilation <case> <argument of g++>...: compiles one file, and prints the CPU seconds that this took as one

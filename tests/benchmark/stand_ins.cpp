@@ -1,0 +1,94 @@
+/// Measures how long a process needs to put the stand-ins of its locks in place after a restart
+/// without data, and the CPU time that this takes, with 1,000 and with 10,000 locks.
+
+#include <pthread.h>
+
+#include <atomic>
+#include <ctime>
+#include <deque>
+#include <iostream>
+
+#include <redis_lock/lock.hpp>
+
+#include "measure.hpp"
+#include "support/eventually.hpp"
+#include "support/no_lock_analysis.hpp"
+#include "support/proxy.hpp"
+#include "support/redis.hpp"
+
+namespace {
+
+using namespace redis_lock_benchmark;
+using redis_lock_test::Proxy;
+
+constexpr auto round_trip = 1ms;  // report.py states this value
+constexpr auto outage = 300ms;
+
+/// Measures the CPU time of the library's threads, which are all except the thread that calls this
+/// object and the thread of a proxy.
+class LibraryClock {
+ public:
+  /// The `proxy` must pass on a command before the first call of elapsed_ms().
+  explicit LibraryClock(Proxy& proxy) {
+    proxy.intercept([of_proxy = of_proxy_](const auto&) {
+      clockid_t own{};
+      ::pthread_getcpuclockid(::pthread_self(), &own);
+      *of_proxy = own;
+      return redis_lock_test::Treatment{};
+    });
+  }
+
+  [[nodiscard]] double elapsed_ms() const {
+    return read_ms(CLOCK_PROCESS_CPUTIME_ID) - read_ms(CLOCK_THREAD_CPUTIME_ID) -
+           read_ms(*of_proxy_);
+  }
+
+ private:
+  [[nodiscard]] static double read_ms(clockid_t clock) {
+    timespec time{};
+    if (::clock_gettime(clock, &time) != 0)
+      throw std::system_error(errno, std::generic_category(), "clock_gettime");
+    return microseconds(std::chrono::seconds{time.tv_sec} + Clock::duration{time.tv_nsec}) / 1000;
+  }
+
+  std::shared_ptr<std::atomic<clockid_t>> of_proxy_ = std::make_shared<std::atomic<clockid_t>>();
+};
+
+/// Holds `count` locks during a crash of their server, and reports the figures as the case `where`.
+/// The time counts from the launch of the new server. The CPU time includes the outage.
+void measure(int count, const std::string& where) {
+  RedisServer server;
+  Proxy proxy{server.endpoint()};
+  const LibraryClock cpu{proxy};
+  const redis_lock::Client client{proxy.endpoint()};
+  redis_lock::Options options;
+  options.on_error = [](const redis_lock::Error&) {};  // each unlock reports the loss
+  std::deque<redis_lock::Lock> locks;
+  for (int i = 0; i < count; ++i) locks.emplace_back(client, std::to_string(i), options).lock();
+
+  proxy.delay_replies(round_trip);
+  const auto cpu_before = cpu.elapsed_ms();
+  server.kill();
+  std::this_thread::sleep_for(outage);
+  const auto launched = Clock::now();
+  server.restart();
+  redis_lock_test::Redis redis{server.endpoint()};
+  if (!redis_lock_test::eventually([&] { return redis.integer("DBSIZE") == count; }))
+    throw std::runtime_error("a stand-in is missing");
+  report("stand_ins_ms", where, microseconds(Clock::now() - launched) / 1000);
+  std::this_thread::sleep_for(100ms);  // for the last replies
+  report("stand_ins_cpu_ms", where, cpu.elapsed_ms() - cpu_before);
+  proxy.delay_replies(0ms);  // the locks are released one by one
+}
+
+}  // namespace
+
+int main() try {
+  for (int i = 0; i < repetitions(5); ++i) {
+    measure(1000, "1,000 locks");
+    measure(10'000, "10,000 locks");
+  }
+} catch (const std::exception& error) {
+  std::cerr << error.what() << '\n';
+  return 1;
+}
