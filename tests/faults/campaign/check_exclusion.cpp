@@ -1,6 +1,6 @@
 // Checks that no caller acquires a lock that another certainly holds, and that no holder loses its
 // lock before its lease has expired. Readers may hold a lock together, and a Semaphore may have as
-// many holders as permits.
+// many holders as permits. After a restart without data, a stand-in must keep other callers out.
 
 #include <set>
 
@@ -9,6 +9,75 @@
 namespace redis_lock_test::campaign {
 
 namespace {
+
+/// The limits of the stand-in and the pause after one restart without data. "Restarts without data"
+/// in README.md lists them.
+class EmptyRestart {
+ public:
+  EmptyRestart(const Timeline& timeline, const Bounds& bounds, const Fault& restart)
+      : timeline_(timeline),
+        bounds_(bounds),
+        restart_(restart),
+        until_stand_ins_{restart.span.begin, restart.span.end + bounds.pause} {}
+
+  /// Returns whether the restart may have erased `hold`, and no stand-in had to replace its key at
+  /// `time`.
+  [[nodiscard]] bool may_expose(const Hold& hold, Time time) const {
+    const auto& grant = *hold.acquisition;
+    if (hold.vouched_from > restart_.span.end) return false;
+    if (is_hindered(grant, until_stand_ins_) || has_unpaused_caller(grant.name)) return true;
+    // The history does not show when a read lock was granted, but no fault has delayed its reply.
+    if (grant.permits == any_number && grant.span.end > restart_.span.end + bounds_.latency)
+      return false;
+    return grant.form != "renewed" || may_have_lost_stand_in(hold, time);
+  }
+
+ private:
+  /// Returns whether the stand-in of `hold` may have ended by `time`. The workers ask owns_lock(),
+  /// so they learn of their losses, and a stand-in then lasts only for a limited time.
+  [[nodiscard]] bool may_have_lost_stand_in(const Hold& hold, Time time) const {
+    const auto& grant = *hold.acquisition;
+    const Span meanwhile{restart_.span.begin, time};
+    const bool needs_renewal = meanwhile.length() >= std::min(hold.lease, bounds_.claim);
+    return timeline_.end_of(grant.process) <= time ||
+           meanwhile.length() >= bounds_.longest_stand_in ||
+           (needs_renewal && is_hindered(grant, meanwhile));
+  }
+
+  /// Returns whether another fault can have kept the worker of `call` from Redis during `span`.
+  [[nodiscard]] bool is_hindered(const Operation& call, const Span& span) const {
+    return std::ranges::any_of(timeline_.faults, [&](const Fault& fault) {
+      return &fault != &restart_ && fault.hinders(call.process, call.name) &&
+             span.meets({fault.span.begin, fault.span.end + bounds_.reconnect()});
+    });
+  }
+
+  /// Returns whether a caller that does not pause may have taken the lock before the stand-in. A
+  /// stand-in never replaces that caller's id, so later callers can enter too.
+  [[nodiscard]] bool has_unpaused_caller(const std::string& name) const {
+    return std::ranges::any_of(timeline_.locks.at(name).operations, [&](const Operation* call) {
+      return call->acquires() && call->span.meets(until_stand_ins_) &&
+             (call->form == "borrowed" || may_have_missed_outage(call->process));
+    });
+  }
+
+  /// Returns whether the Client of `process` may have met neither the old server nor its outage.
+  [[nodiscard]] bool may_have_missed_outage(int process) const {
+    const Operation* first = nullptr;
+    for (const auto& call : timeline_.operations) {
+      if (call.span.begin > restart_.span.end - bounds_.latency) break;
+      if (call.process != process) continue;
+      if (call.succeeded() && call.span.end < restart_.span.begin) return false;
+      if (!first) first = &call;
+    }
+    return !first || is_hindered(*first, {first->span.begin, restart_.span.end});
+  }
+
+  const Timeline& timeline_;
+  const Bounds& bounds_;
+  const Fault& restart_;
+  const Span until_stand_ins_;  // from the crash until undisturbed holders have their stand-ins
+};
 
 class Exclusion {
  public:
@@ -31,6 +100,21 @@ class Exclusion {
       others.push_back(&hold);
     }
     report_.figures["faults that let two hold one lock"] = excuses_.size();
+  }
+
+  /// Counts the erased holds that only a stand-in has protected when the pause ended.
+  void count_protected_holds() {
+    for (const auto* const loss : losses_) {
+      if (!loss->kind->restarts_empty()) continue;
+      const EmptyRestart restart{timeline_, bounds_, *loss};
+      const auto pause_end = loss->span.end + bounds_.pause;
+      for (const auto& hold : timeline_.holds) {
+        const auto certain = hold.certain();
+        if (certain.begin < loss->span.begin && certain.end > pause_end &&
+            !restart.may_expose(hold, pause_end))
+          ++report_.figures["holds that needed a stand-in"];
+      }
+    }
   }
 
   void check_early_losses() {
@@ -87,7 +171,8 @@ class Exclusion {
     return others.size() + 1 > most;
   }
 
-  /// Returns a loss of data that may have freed either hold, or null if there was none.
+  /// Returns a loss of data that may have freed either hold, or null if there was none. `other` was
+  /// acquired after `one`.
   [[nodiscard]] const Fault* excuse_for(const Hold& one, const Hold& other) const {
     // Redis has confirmed each hold at some time. The loss must lie between those two times, or
     // before the second acquisition returned.
@@ -95,6 +180,11 @@ class Exclusion {
         std::min(one.vouched_from, other.vouched_from),
         std::max({one.vouched_from, other.vouched_from, other.acquisition->span.end})};
     return loss_between(one.acquisition->name, meanwhile, [&](const Fault& loss) {
+      if (loss.kind->restarts_empty()) {
+        const EmptyRestart restart{timeline_, bounds_, loss};
+        const auto entered = other.certain().begin;
+        return restart.may_expose(one, entered) || restart.may_expose(other, entered);
+      }
       return !loss.kind->has(FaultKind::forgets) || is_of(loss, one) || is_of(loss, other);
     });
   }
@@ -130,6 +220,7 @@ class Exclusion {
 void check_exclusion(const Timeline& timeline, const Bounds& bounds, Report& report) {
   Exclusion exclusion{timeline, bounds, report};
   exclusion.check_overlaps();
+  exclusion.count_protected_holds();
   exclusion.check_early_losses();
 }
 

@@ -41,6 +41,8 @@ class LeftBehind : OneLock {
       auto end = may_own(*acquisition, sighting) ? end_of(*acquisition)
                                                  : replaced_at(*acquisition, sighting);
       if (!is_known) end = std::max(end, forgotten_until(*acquisition, sighting));
+      if (!is_known && may_have_stand_in(*acquisition, sighting))
+        end = std::max(end, end_of(*acquisition));
       if (end == Time::min()) continue;
       if (latest && end <= wanted_until) continue;
       wanted_until = std::max(wanted_until, end);
@@ -83,6 +85,15 @@ class LeftBehind : OneLock {
     if (acquisition.succeeded() && !acquisition.id.empty())
       return is_same_id(acquisition.id, sighting.id);
     return acquisition.span.begin <= sighting.span.begin;
+  }
+
+  /// Returns whether the sighted id may be the stand-in of the hold that `acquisition` began.
+  [[nodiscard]] bool may_have_stand_in(const Operation& acquisition,
+                                       const Sighting& sighting) const {
+    return acquisition.succeeded() && acquisition.form == "renewed" &&
+           acquisition.span.begin <= sighting.span.begin &&
+           times.server_changes.meets(
+               {acquisition.span.begin, std::min(sighting.span.begin, end_of(acquisition))});
   }
 
   /// A writer holds the writer gate while it waits for the readers. If a fault then breaks its

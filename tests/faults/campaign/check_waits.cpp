@@ -177,12 +177,34 @@ class Waits : OneLock {
       const auto blocked = noticeable_part(idle, *operation);
       // Faults excuse a delay. For a writer, add_doubts() has already removed their times from
       // `idle`. It does not do so for a read lock or a permit, which others can take as well.
-      const auto excuses = with_restart_waits(times.disturbances, *operation);
+      const auto excuses =
+          with_pause(with_restart_waits(times.disturbances, *operation), *operation);
       if (blocked.length() - excuses.shared_with(blocked) <= bounds.idle) continue;
       report.findings.push_back({Violation::lost_wakeup, blocked.end,
                                  describe(timeline, *operation) + ": the lock was available for " +
                                      in_seconds(idle.length())});
     }
+  }
+
+  /// Returns `excuses`, and the beginning of `wait` if its Client may meet a new server process in
+  /// that call. A Client that has been idle pauses long after the fault.
+  [[nodiscard]] Spans with_pause(const Spans& excuses, const Operation& wait) const {
+    const auto changed_at =
+        timeline.spans_with(FaultKind::causes_pause, name).last_end_before(wait.span.begin);
+    const auto has_met_server = [&](const Operation& call) {
+      return call.process == wait.process && call.acquires() && call.succeeded() &&
+             call.span.begin > changed_at && call.span.end < wait.span.begin &&
+             family_of(call.name) == family_of(name);
+    };
+    const auto knew_old_server = [&](const Operation& call) {
+      return call.process == wait.process && call.span.begin < changed_at;
+    };
+    if (wait.form == "borrowed" || std::ranges::none_of(timeline.operations, knew_old_server) ||
+        std::ranges::any_of(timeline.operations, has_met_server))
+      return excuses;
+    auto spans = excuses.merged();
+    spans.push_back({wait.span.begin, wait.span.begin + bounds.pause});
+    return Spans{std::move(spans)};
   }
 
   /// Returns `excuses`, and the times in which `wait` may be waiting for a holder that it presumes

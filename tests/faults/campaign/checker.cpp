@@ -148,6 +148,7 @@ FaultTimes::FaultTimes(const Timeline& timeline, const std::string& family, cons
       connection_limits(timeline.spans_with(FaultKind::limits_connections, family)),
       expiry_delays(timeline.spans_with(FaultKind::delays_expiry, family)),
       empty_masters(timeline.spans_with(FaultKind::empties_master, family)),
+      server_changes(timeline.spans_with(FaultKind::changes_server, family)),
       timeline_(timeline),
       bounds_(bounds),
       family_(family) {

@@ -16,7 +16,7 @@
 namespace redis_lock_test::campaign {
 
 enum class Violation {
-  overlap,          ///< Two certain holds of one lock overlap, although no data was lost.
+  overlap,          ///< Two certain holds of one lock overlap, although no fault excuses that.
   token,            ///< A fencing token is not greater than that of an earlier acquisition.
   lost_early,       ///< A lock was lost before its lease expired, although no data was lost.
   not_renewed,      ///< A lease with automatic renewal expired, although no fault explains that.
@@ -61,6 +61,9 @@ struct Bounds {
   milliseconds lease_block{30'000};
   /// The longest time for which a waiter keeps waiting beside a free lock after a restart.
   milliseconds restart_wait{30'000};
+  milliseconds pause{1000};  ///< How long acquisitions wait at a new server process.
+  /// How long a stand-in lasts at most, if its holder knows of the loss.
+  milliseconds longest_stand_in{30'000};
   /// How long after its start a server can still seem to have restarted during a wait. Redis
   /// reports its uptime in whole seconds, and the library allows for that.
   milliseconds uptime_error{2000};
@@ -154,6 +157,7 @@ class FaultTimes {
   Spans connection_limits;  ///< The faults in which new connections fail at a limit.
   Spans expiry_delays;      ///< The faults that make keys expire late.
   Spans empty_masters;      ///< The faults in which a master may return without its data.
+  Spans server_changes;     ///< The faults after which another server process replies.
 
  private:
   /// Returns the times of the faults that can make the calls of the worker `process` fail, except

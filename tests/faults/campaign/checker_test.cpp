@@ -76,6 +76,65 @@ INSTANTIATE_TEST_SUITE_P(
          "1 holds 0-100; flush-all|server-empty|reset 20-30; "
          "2 holds 50-150 => nothing, overlaps excused=1, faults that free locks=1, faults that let "
          "two hold one lock=1"},
+        // In the next cases, the hold of "b" shows that the second worker knew the old server.
+        {"OverlapIsNotExcusedByARestartWithoutData",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500 => nothing, "
+         "holds "
+         "that needed a stand-in=1; 2 holds|shares 2600-4000 => overlap"},
+        {"OverlapAfterARestartIsFoundForReadersAndPermits",
+         "2..3 shares 0-10 of=b; server-empty 2000-2500; 1 shares 100-9000 lease=10000; "
+         "2 holds 3600-4000 => overlap; 4 holds 100-9000 lease=10000 permits=2 of=c; "
+         "2..3 holds 5000-6000 permits=2 of=c => overlap, overlap"},
+        {"OverlapAfterARestartIsExcusedIfNoThreadWatchesTheHolder",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000 form=borrowed|unrenewed; "
+         "server-empty 2000-2500; 2 holds 3600-4000 => nothing, holds that needed a stand-in=0"},
+        {"OverlapAfterARestartIsNotExcusedByTheFormOfTheSecondHolder",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500; "
+         "2 holds 3600-4000 form=borrowed|unrenewed => overlap"},
+        {"OverlapAfterARestartIsNotExcusedByTheFormOfAReaderThatWaited",
+         "1 holds 100-9000 lease=10000; server-empty 2000-2500; "
+         "2 acquires 1000-3600 permits=any form=unrenewed lease=5000 until=6000 => overlap; "
+         "waiter-stop 1500-3590 process=2 => nothing"},
+        {"OverlapAfterARestartIsExcusedIfABorrowedLockCameFirst",
+         "2..3 shares 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500; "
+         "2 holds 3600-4000 => overlap; 3 holds 2510-2520 form=borrowed => nothing"},
+        {"OverlapAfterARestartIsExcusedIfANewClientCameFirst",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500; "
+         "2 holds 3600-4000 => overlap; 3 holds 2510-2520 => nothing"},
+        {"OverlapAfterARestartIsNotExcusedIfANewClientFoundTheServerDown",
+         "1 holds 100-9000 lease=10000; server-empty 2000-2500; 2 acquires 2100-2600 => overlap; "
+         "descriptor-limit 2050-2550 process=2 => nothing"},
+        {"OverlapAfterARestartIsNotExcusedIfANewClientCameLate",
+         "1 holds 100-9000 lease=10000; server-empty 2000-2500; 2 holds 3600-4000 => overlap"},
+        {"OverlapAfterARestartIsExcusedIfAFaultDelaysTheStandIn",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500; "
+         "2 holds 4600-4700; link-stall 500-1000; link-stall 3600-4500; "
+         "link-stall 2400-3400 of=b; holder-stop 2400-3400 process=3 => overlap; "
+         "link-stall|maxclients|disk-full|machine-stall 2400-3400 => nothing"},
+        {"OverlapAfterARestartIsExcusedIfAFaultStopsTheRenewalsOfAStandIn",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500; "
+         "2 holds 7600-8000 => overlap; holder-stop 3600-7500 process=1 => nothing"},
+        {"OverlapAfterARestartIsExcusedIfTheHolderHasCrashed",
+         "2 holds 0-10 of=b; 1 acquires 100-110 lease=10000; server-empty 2000-2500; "
+         "2 holds 7600-8000 => overlap; 1 ends 4000 => nothing"},
+        {"OverlapAfterARestartIsExcusedOnceTheStandInHasExpired",
+         "2 holds 0-10 of=b; 1 holds 100-40000 lease=300000; server-empty 2000-2500; "
+         "2 holds 33000-33100 => nothing; 2 holds 31000-31100 => overlap"},
+        {"OverlapIsNotExcusedIfASecondRestartErasesTheStandIn",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500; "
+         "server-empty 5000-5100; 2 holds 6200-6300 => overlap"},
+        {"LeftBehindIsNotAStandInUntilItsHolderUnlocks",
+         "1 acquires 0-10 lease=300000 id=own; 1 unlocks 9000-9010 outcome=lease_lost; "
+         "1 seen 1200-9000; flush-all 900-910 => left behind; "
+         "server-empty|server-kill|handover 1000-1100 => nothing; 1 seen 12000-12000 => left "
+         "behind"},
+        {"LostWakeupIsExcusedForThePauseOfAnIdleClient",
+         "1 holds 0-10; 1 acquires 9000-10500 => lost wakeup; server-kill|server-empty 100-200 => "
+         "nothing; 1 holds 5000-5010 => lost wakeup"},
+        {"LostWakeupIsNotExcusedByAPauseThatTheLibraryOmits",
+         "1 holds 0-10; handover|migration 100-200; 1 acquires 9000-10500 => lost wakeup; "
+         "1 unlocks 10600-10610; server-kill 11000-11100; "
+         "2 holds 19000-19010 of=b; 2 acquires 20000-21500 => lost wakeup, lost wakeup"},
         {"OverlapIsNotExcusedByOtherFaults",
          "1 holds 0-100; "
          "server-kill|script-flush|master-kill|migration|handover 20-30; "

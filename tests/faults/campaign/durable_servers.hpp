@@ -181,7 +181,8 @@ class OneServer final : public DurableServers {
                          "server-back", "flush-all", "reset"},
                         {"reset", "server-stop"},
                         "maxclients",
-                        {"server-stop", "server-kill", "client-kill"}}) {}
+                        {"server-stop", "server-kill", "client-kill"},
+                        {"server-empty"}}) {}
 
   [[nodiscard]] bool supports(const Role&) const override { return true; }
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {

@@ -11,7 +11,8 @@ namespace redis_lock_test::campaign {
 /// fault also excuses late wake-ups while it lasts, and for Bounds::settle() afterwards.
 struct FaultKind {
   enum Effect : unsigned {
-    /// Redis may free a lock before its lease has expired, which excuses two holders.
+    /// Redis may free a lock before its lease has expired, which excuses two holders. After a
+    /// restart, that applies only if a stand-in cannot have kept the second holder out.
     frees = 1U << 0,
     /// Fencing counters and ledgers are deleted.
     wipes = 1U << 1,
@@ -42,13 +43,20 @@ struct FaultKind {
     /// A replica has become the master.
     promotes = 1U << 13,
     /// A master may return without its data before the clients know its successor.
-    empties_master = 1U << 14
+    empties_master = 1U << 14,
+    /// Another server process replies afterwards, so a holder that has lost its key sets a
+    /// stand-in.
+    changes_server = 1U << 15,
+    /// The acquisitions of a Client may pause when it first meets the new server process.
+    causes_pause = 1U << 16
   };
 
   std::string_view name;
   unsigned effects = 0;
 
   [[nodiscard]] constexpr bool has(Effect effect) const { return (effects & effect) != 0; }
+  /// Returns whether the fault is a restart without the data.
+  [[nodiscard]] constexpr bool restarts_empty() const { return has(wipes) && has(changes_server); }
 };
 
 inline constexpr std::array fault_kinds{
@@ -72,8 +80,11 @@ inline constexpr std::array fault_kinds{
 
     // Faults of a single server.
     FaultKind{"server-stop"},  // SIGSTOP
-    FaultKind{"server-kill"},  // SIGKILL, and a restart with the data
-    FaultKind{"server-empty", FaultKind::frees | FaultKind::wipes},  // a restart without the data
+    FaultKind{"server-kill",   // SIGKILL, and a restart with the data
+              FaultKind::changes_server | FaultKind::causes_pause},
+    // SIGKILL, and a restart without the data.
+    FaultKind{"server-empty", FaultKind::frees | FaultKind::wipes | FaultKind::changes_server |
+                                  FaultKind::causes_pause},
     FaultKind{"server-forward", FaultKind::frees},  // the wall clock jumps, so leases end early
     FaultKind{"server-back", FaultKind::delays_expiry},  // the wall clock jumps back
     FaultKind{"flush-all", FaultKind::frees | FaultKind::wipes | FaultKind::keeps_ledger},
@@ -90,7 +101,9 @@ inline constexpr std::array fault_kinds{
     FaultKind{"link-swallow"},       // a command runs, but its open connection stays unresponsive
 
     // Faults of servers with replicas. A killed server restarts empty, and becomes a replica.
-    FaultKind{"master-kill", FaultKind::starts_replica | FaultKind::empties_master},  // SIGKILL
+    FaultKind{"master-kill",  // SIGKILL
+              FaultKind::starts_replica | FaultKind::empties_master | FaultKind::changes_server |
+                  FaultKind::causes_pause},
     FaultKind{"master-stop"},  // SIGSTOP, which may or may not last until a failover
     FaultKind{"replica-kill", FaultKind::harmless | FaultKind::starts_replica},  // SIGKILL
     FaultKind{"replica-stop", FaultKind::harmless},                              // SIGSTOP
@@ -99,9 +112,11 @@ inline constexpr std::array fault_kinds{
     FaultKind{"manual-failover"},  // SENTINEL FAILOVER, CLUSTER FAILOVER or REPLICAOF NO ONE
 
     // Faults of a cluster.
-    FaultKind{"migration"},                          // one slot moves slowly, key by key
-    FaultKind{"rebalance", FaultKind::transparent},  // slots of held locks move, one at a time
-    FaultKind{"reshard", FaultKind::transparent},    // many slots move to one master
+    FaultKind{"migration", FaultKind::changes_server},  // one slot moves slowly, key by key
+    // Slots of held locks move, one at a time.
+    FaultKind{"rebalance", FaultKind::transparent | FaultKind::changes_server},
+    // Many slots move to one master.
+    FaultKind{"reshard", FaultKind::transparent | FaultKind::changes_server},
 
     // Faults of a node of a quorum.
     FaultKind{"node-kill"},    // SIGKILL, and a restart with the data
@@ -110,10 +125,11 @@ inline constexpr std::array fault_kinds{
 
     // A replica has become the master. The fault lasts from the last write that the replica had
     // received until the old master has stopped being a master.
-    FaultKind{"promotion",
-              FaultKind::frees | FaultKind::forgets | FaultKind::observed | FaultKind::promotes},
+    FaultKind{"promotion", FaultKind::frees | FaultKind::forgets | FaultKind::observed |
+                               FaultKind::promotes | FaultKind::changes_server |
+                               FaultKind::causes_pause},
     // A coordinated failover, which loses no data.
-    FaultKind{"handover", FaultKind::observed | FaultKind::promotes},
+    FaultKind{"handover", FaultKind::observed | FaultKind::promotes | FaultKind::changes_server},
     FaultKind{"machine-stall", FaultKind::observed},  // the machine was too busy to run a thread
     // The servers have just started, and not all workers have connected yet.
     FaultKind{"start", FaultKind::observed | FaultKind::starts_replica},

@@ -147,7 +147,8 @@ class Story {
     call.token = step.number("token", 0);
     call.id = step.text("id", "");
     call.duration = milliseconds{std::stoll(step.text("lease", "1000"))};
-    call.expires_at = call.at + call.duration;
+    const auto until = step.text("until", std::to_string((to + call.duration).count()));
+    call.expires_at = at(milliseconds{std::stoll(until)});
     records_.push_back(call);
   }
   /// Records an operation on the process's latest hold. The operation returns only if the step has

@@ -471,6 +471,8 @@ class Contender {
         if (chance(30)) work_for(lease * 3 / 2);
       }
     }
+    // A job may finish its step after a loss. After a restart, its stand-in must cover that time.
+    if (!lock.owns_lock()) sleep(draw_time(0, 2500));
     update(lock, hold);
   }
 
