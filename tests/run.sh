@@ -11,7 +11,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # The first stages often wait, which leaves the processors free to build the later ones. The tests of
 # clang keep all processors busy themselves, so they come last, when nothing is left to build. The
-# stage gcc includes the tests of quick. The lint runs beside all of them, and is reported last.
+# stages valkey and gcc together run the tests of quick. The lint runs beside all stages, and is
+# reported last.
 all_stages=(valkey pairwise databases gcc tsan asan clang lint)
 # These stages repeat tests of the others in another environment, and run only if they are named.
 longer_stages=(slow valgrind windows systems asio)
