@@ -99,6 +99,13 @@ struct TrialConfig {
   /// the cluster have an AOF, and neither a QuorumLock nor a Cache follows the rule.
   const bool has_restart_rule =
       suffers({"empty", "away"}) && !is_cluster && !is_quorum && kind != "Cache";
+  /// How long acquisitions may pause because the trouble brings a new server process. With
+  /// trouble=taken, a master of the cluster restarts. Neither a QuorumLock nor a Cache pauses.
+  const milliseconds pause = (suffers({"restart", "empty", "away", "failover", "moved"}) ||
+                              (is_cluster && trouble == "taken")) &&
+                                     !is_quorum && kind != "Cache"
+                                 ? 1s
+                                 : 0s;
 
   [[nodiscard]] bool on_loop() const { return on_asio() || wait == "coroutine"; }
   [[nodiscard]] bool on_asio() const { return wait == "asio" || wait == "awaitable"; }
@@ -297,6 +304,13 @@ struct Board {
   /// the holder from before the crash has not unlocked.
   [[nodiscard]] bool protects_holders() const {
     return were_all_blocked && since(crashed) < place.lease() - timeout_tolerance;
+  }
+  /// Returns protects_holders() for a holder in the program. If the program is told of its loss, its
+  /// stand-in ends with the erased lease, and a waiter that has found the stand-in then enters. That
+  /// lease was due for renewal when two thirds of it were left.
+  [[nodiscard]] bool protects_program() const {
+    const auto rest_of_lease = place.lease() * 2 / 3 - place.trip - late.load();
+    return protects_holders() && (!place.is_told || since(crashed) < rest_of_lease);
   }
   /// Returns whether a release at the time `unlocked_at` must wake a waiter despite the restart.
   /// The signal of an earlier release can be erased, or expire before the waiter has reconnected.
