@@ -88,12 +88,11 @@ def new_server(test: unittest.TestCase, deployment: str, *settings: str,
                password: str = SERVER_PASSWORD) -> Server:
     """Starts a server with the page's settings and user. An empty `password` means none."""
     server = Server(test, password)
-    user = find("ACL SETUSER (.*)", "acl.md", "Minimum ACL")
-    for_once = find("append `(.*)`", "deploying.md", "A user for the locks")
+    user = find("ACL SETUSER (.*)", "deploying.md", "A user for the locks")
     server.configure(find("```text([^`]*)", "deploying.md", "A new server"),
                      *named_settings(f"dir {server.folder}", f'requirepass "{password}"',
                                      f'masterauth "{password}"'),
-                     f"user {user} {for_once} {further_rights(deployment)}",
+                     f"user {user} {further_rights(deployment)}",
                      "repl-diskless-sync-delay 0", *settings)
     server.start()
     return server

@@ -120,7 +120,7 @@ class Rights : public ::testing::Test {
 TEST_F(Rights, MatchTheDocumentation) {
   const auto text = section_of("acl.md", "Minimum ACL");
   const std::string everyone = "reset on >password ";
-  EXPECT_THAT(text, HasSubstr(everyone + rights::locks + '\n'));
+  EXPECT_THAT(text, HasSubstr('\n' + rights::locks + '\n'));
   EXPECT_THAT(text, HasSubstr(everyone + rights::operators + '\n'));
   for (const auto& more :
        {rights::shared_locks, rights::semaphores, rights::shared_fencing, rights::shared_operators,
@@ -132,12 +132,12 @@ TEST_F(Rights, MatchTheDocumentation) {
   EXPECT_EQ(rights::endpoint, "+select +client|setname");
 }
 
-TEST_F(Rights, OfTheManualWorkAsWritten) {
-  const auto text = section_of("acl.md", "Minimum ACL");
+TEST_F(Rights, OfTheFrontPageWorkAsWritten) {
+  const auto text = section_of("deploying.md", "A user for the locks");
   const auto begin = text.find("\nACL SETUSER ");
   ASSERT_NE(begin, std::string::npos);
   const auto line = text.substr(begin, text.find("\n```", begin) - begin);
-  EXPECT_THAT(line, ::testing::EndsWith(" >password " + rights::locks));
+  EXPECT_THAT(line, ::testing::EndsWith(" >password " + rights::locks + ' ' + rights::once));
   std::istringstream words{line};
   const auto reply = redis.try_send({std::istream_iterator<std::string>{words}, {}});
   ASSERT_FALSE(reply.is_error()) << reply.text;
