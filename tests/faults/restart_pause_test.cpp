@@ -103,11 +103,10 @@ TEST_F(PauseAfterRestart, BeginsWhenAHoldersCheckMeetsTheProcess) {
 }
 
 TEST_F(PauseAfterRestart, OfANewClientFollowsAnOutage) {
-  proxy.refuse_connections();
-  Lock newcomer{proxy.uri("retry_for=0"), name};
+  server.kill();
+  Lock newcomer{server.uri("retry_for=0&command_timeout=1m"), name};
   EXPECT_THROW((void)newcomer.try_lock(), Error);
   server.restart();
-  proxy.refuse_connections(false);
   const Stopwatch watch;
   EXPECT_TRUE(newcomer.try_lock());
   EXPECT_GE(watch.elapsed(), pause);
