@@ -294,6 +294,7 @@ TEST_F(StandInOfALock, CostsOneRoundTripForEach64Locks) {
   proxy.refuse_connections(false);
   ASSERT_TRUE(eventually([&] { return redis.integer("DBSIZE") == 640; }));
   EXPECT_THAT(proxy.round_trips() - before, AllOf(Gt(10), Le(16)));
+  EXPECT_FALSE(eventually([&] { return redis.calls_of("pexpire") > 0; }, 1s)) << "a second check";
   proxy.delay_replies(0ms);
 }
 
