@@ -17,7 +17,7 @@ from plant import PROJECT, SITE_LIMIT
 WORK = PROJECT / 'build/mistakes'
 COPY = WORK / 'copy'
 SWITCHES = 'tests/mistakes/switches.hpp'
-FLAGS = ['-w', '-include', str(COPY / SWITCHES)]
+FLAGS = ['-std=c++23', '-w', '-include', str(COPY / SWITCHES)]
 PART_TIMEOUT = 600  # seconds, as in tests/CMakeLists.txt
 
 
