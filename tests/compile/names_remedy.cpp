@@ -150,7 +150,7 @@ struct Detached {
   };
 };
 struct EagerTask : Detached<std::suspend_never> {
-  std::coroutine_handle<> owned;
+  std::coroutine_handle<> handle;
 };
 template <class Result>
 Result done(const redis_lock::Error*, std::unique_lock<Lock>);
@@ -158,11 +158,11 @@ Result done(const redis_lock::Error*, std::unique_lock<Lock>);
 void return_from_callbacks(Lock& lock) {
   redis_lock::async_lock(lock, done<bool>);
   redis_lock::async_lock(lock, done<Detached<std::suspend_never>>);
+  redis_lock::async_lock(lock, done<EagerTask>);
 #ifdef MISTAKES
   // refused: move its guard into the work
   redis_lock::async_lock(lock, done<std::future<char>>);
-  redis_lock::async_lock(lock, done<Detached<std::suspend_always>>);
-  redis_lock::async_lock_for(lock, 1s, done<EagerTask>);
+  redis_lock::async_lock_for(lock, 1s, done<Detached<std::suspend_always>>);
 #endif
 }
 
