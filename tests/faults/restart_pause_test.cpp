@@ -74,6 +74,8 @@ TEST_F(PauseAfterRestart, LetsAWaiterNeitherMissASignalNorUseItEarly) {
   (void)eventually([&] { return redis.info("blocked_clients") == 1; }, pause / 2);
   redis.command("LPUSH", servers.signal(), 1);
   redis.command("DEL", servers.signal());  // as if it had expired
+  std::this_thread::sleep_for(100ms);
+  proxy.drop_connections();  // the waiter must remember the signal
   EXPECT_TRUE(is_granted.wait_for(soon) == std::future_status::ready && is_granted.get());
   EXPECT_GE(watch.elapsed(), pause);
 }

@@ -5,6 +5,7 @@
 
 #include <gtest/gtest.h>
 
+#include <redis_lock/detail/protocol/acquisition.hpp>
 #include <redis_lock/detail/protocol/restart_pause.hpp>
 
 #include "replies.hpp"
@@ -95,6 +96,29 @@ TEST_F(RestartPauses, NeedARoundTripOnlyAfterAFailureOrDuringAPause) {
   meet(here, "b");
   EXPECT_TRUE(pause.needs_run_id_first(here, now + 999ms));
   EXPECT_FALSE(pause.needs_run_id_first(here, now + 1s));
+}
+
+// A waiter that slept instead could miss the signal of an erased holder.
+TEST_F(RestartPauses, FollowAWaitersCheckEvenOnAConnectionThatKnowsItsProcess) {
+  const redis_lock::detail::Keys keys{"lock:job", "lock-signal:job"};
+  redis_lock::detail::Commands commands;
+  redis_lock::detail::Acquisition waiter{commands, keys, "id", 30s, "1000", Time::max(), now};
+  waiter.set_restart_pause(pause);
+  meet(here, "a");
+  redis_lock::detail::ServerCapabilities server{true, true, true};
+  server.run_id = latest;
+  (void)waiter.begin(now, server, false, &here);
+  (void)waiter.on_replies({{nil(), integer(5000)}, now});
+  waiter.on_failure(now);
+
+  ASSERT_EQ(meet(here, "b"), 1s);
+  server.run_id = latest;
+  (void)waiter.begin(now, server, false, &here);
+  const auto free_lock = array({integer(1), integer(-2), string(""), integer(0), array({})});
+  const auto step = waiter.on_replies(
+      {{string("\nuptime_in_seconds:0"), string("\naof_enabled:0"), free_lock}, now});
+  EXPECT_EQ(step.pause_or_block_time, 1s);
+  EXPECT_TRUE(commands.size() == 1 && commands.is_blpop(0));
 }
 
 }  // namespace

@@ -37,9 +37,9 @@ class RestartRule {
     found_held_at_ = sent;
     wait_until_.reset();
   }
-  /// Records that an attempt was granted the lock, so that its earlier holder has left. A restart
-  /// before the acquisition ends erases only the waiter's own grant.
-  void on_granted() noexcept {
+  /// Records that the holder has left, because the waiter has got a grant, or a signal during a
+  /// pause. A restart before the acquisition ends erases at most the waiter's own grant.
+  void on_holder_left() noexcept {
     found_held_at_ = never;
     wait_until_.reset();
   }
@@ -107,7 +107,7 @@ class RestartRule {
 
   milliseconds longest_wait_;
   /// When the latest attempt that found the lock held was sent, or `never` if there is none
-  /// since the latest grant.
+  /// since on_holder_left().
   Time found_held_at_ = never;
   /// When the wait for an erased holder would end. Nothing if no step has failed since the lock was
   /// last found held.
