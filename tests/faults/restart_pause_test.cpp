@@ -120,7 +120,7 @@ TEST_F(PauseAfterRestart, DoesNotFollowAConnectionLimit) {
     proxy.intercept([](const Command&) -> Treatment {
       return {.own_reply = "-ERR max number of clients reached\r\n"};
     });
-    Lock newcomer{proxy.uri("retry_for=0"), name};
+    Lock newcomer{proxy.uri("retry_for=0&client_name=refused-in-setup"), name};
     EXPECT_THROW((void)newcomer.try_lock(), Error);
     proxy.intercept([](const Command&) { return Treatment{}; });
     return time_of([&] { EXPECT_TRUE(newcomer.try_lock()); });
