@@ -119,7 +119,7 @@ TEST_P(Interop, APythonWaiterWaitsForAStandInAndIsWokenByItsRelease) {
   EXPECT_EQ(error, errc::lease_lost);
   EXPECT_EQ(waiter.exit_code(), 0);
   const auto words = own.command("LRANGE", journal, 0, -1).elements;
-  EXPECT_TRUE(std::ranges::contains(words, "signal", &redis_lock::Reply::text));
+  EXPECT_TRUE(std::ranges::contains(words, "signal", &Reply::text));
 }
 
 TEST_P(Interop, AReleaseByPythonWakesAWaiter) {
