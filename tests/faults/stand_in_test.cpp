@@ -61,6 +61,15 @@ class StandInOfALock : public OnOwnServer {
     server.restart();
     return gets_key();
   }
+  /// Restarts the server, and waits until the proxy holds back the request that sets the stand-in.
+  [[nodiscard]] bool restart_and_delay_stand_in() {
+    proxy.intercept([](const Command& command) -> Treatment {
+      return {.is_held =
+                  command.size() > 1 && command[1] == redis_lock::detail::stand_in_script.text};
+    });
+    server.restart();
+    return eventually([&] { return proxy.holds(); });
+  }
   [[nodiscard]] milliseconds lease_left() { return milliseconds{redis.integer("PTTL", key)}; }
   /// Expects that the key does not return, for several of the Client's checks.
   void expect_no_key() {
@@ -160,12 +169,7 @@ TEST_F(StandInOfALock, IsSetIfTheHoldersOwnCallFindsTheLoss) {
 TEST_F(StandInOfALock, DoesNotReplaceAHolderThatComesAfterTheCheck) {
   Lock lock{Client{proxy.uri(patient)}, name, quiet()};
   lock.lock();
-  proxy.intercept([](const Command& command) -> Treatment {
-    return {.is_held =
-                command.size() > 1 && command[1] == redis_lock::detail::stand_in_script.text};
-  });
-  server.restart();
-  ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  ASSERT_TRUE(restart_and_delay_stand_in());
   redis.command("SET", key, "newcomer");
   redis.reset_stats();
   proxy.deliver_held();
@@ -178,12 +182,7 @@ TEST_F(StandInOfALock, DoesNotReplaceAHolderThatComesAfterTheCheck) {
 TEST_F(StandInOfALock, IsNotOvertakenByItsRelease) {
   LockActor holder{role, Client{proxy.uri(patient)}, name, quiet()};
   holder.acquire();
-  proxy.intercept([](const Command& command) -> Treatment {
-    return {.is_held =
-                command.size() > 1 && command[1] == redis_lock::detail::stand_in_script.text};
-  });
-  server.restart();
-  ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  ASSERT_TRUE(restart_and_delay_stand_in());
   auto release = holder.start_release();
   EXPECT_EQ(release.wait_for(300ms), std::future_status::timeout);
   proxy.deliver_held();

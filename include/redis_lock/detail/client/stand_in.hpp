@@ -73,7 +73,7 @@ class StandIn : Pinned {
   /// missing key missing, and whose reply comes with the run_id.
   [[nodiscard]] ScriptCall next_request(RunId server, Time now) {
     lease_ = is_renewed(lost_, now)
-                 ? std::min(lost_.requested_duration, timing::long_block)
+                 ? renewed_lease()
                  : std::clamp(time_until(wanted_until(), now), milliseconds{1}, timing::claim);
     lease_text_ = std::to_string(lease_.count());
     sent_at_ = now;
@@ -88,6 +88,7 @@ class StandIn : Pinned {
   /// Applies the `result` with which the process `server` has replied to the latest request.
   void on_result(ScriptResult result, RunId server) {
     if (is_lost(result) && !sets_key_ && is_new(server)) {
+      // A renewal has found that the new process lacks the key. The next request sets it.
       expires_at_ = Time::min();
       request_due_at_ = sent_at_;
       return;
@@ -104,8 +105,7 @@ class StandIn : Pinned {
   /// outage may last for hours. The retries of thousands of locks then slow down, and the Renewer's
   /// checks notice the server's return.
   void on_failure(Time now) {
-    const auto interval = std::min(lost_.requested_duration, timing::long_block) / 3;
-    request_due_at_ = now < wanted_until() ? now : now + interval;
+    request_due_at_ = now < wanted_until() ? now : now + renewed_lease() / 3;
   }
 
   /// Returns the id to release when the holder unlocks.
@@ -122,6 +122,10 @@ class StandIn : Pinned {
   [[nodiscard]] static bool is_renewed(const Lease& lost, Time at) {
     const bool program_knows = lost.is_loss_shown() || lost.has_listener(Event::Kind::lost);
     return at < lost.stop_renewing_at && !program_knows;
+  }
+  /// Returns the lease that the stand-in gets while it is renewed.
+  [[nodiscard]] milliseconds renewed_lease() const noexcept {
+    return std::min(lost_.requested_duration, timing::long_block);
   }
   /// Returns whether `server` is known to be another process than the one that last had the key.
   [[nodiscard]] bool is_new(RunId server) const noexcept {
