@@ -54,6 +54,28 @@ TEST_F(PauseAfterRestart, PrecedesTheOneAttemptOfEachKindOfCall) {
   }
 }
 
+TEST_F(PauseAfterRestart, UndoesTheGrantOfAnAttemptThatShowsTheRestart) {
+  // Without an idle connection, the Client sees nothing of the outage.
+  Lock unaware{server.uri("max_idle=0&command_timeout=1m"), name};
+  ASSERT_TRUE(unaware.try_lock());
+  unaware.unlock();
+  server.restart();
+  const Stopwatch watch;
+  auto is_granted = std::async(std::launch::async, [&] { return unaware.try_lock(); });
+  EXPECT_TRUE(eventually([&] { return redis.calls_of("del") > 0; }));
+  EXPECT_TRUE(is_granted.get());
+  EXPECT_GE(watch.elapsed(), pause);
+}
+
+TEST_F(PauseAfterRestart, LetsATimedWaitWhoseGrantWasUndoneTryAgain) {
+  Lock unaware{server.uri("max_idle=0&command_timeout=1m"), name};
+  ASSERT_TRUE(unaware.try_lock());
+  unaware.unlock();
+  server.restart();
+  redis.command("SET", key, "other", "PX", 200);
+  EXPECT_TRUE(unaware.try_lock_for(600ms));
+}
+
 TEST_F(PauseAfterRestart, LetsTheStandInPrecedeAPoller) {
   HolderAndPoller both{server.uri("retry_for=1m&command_timeout=1m"), name};
   server.kill();
