@@ -12,9 +12,13 @@ import sys
 page, header = (pathlib.Path(name).read_text(encoding="utf-8") for name in sys.argv[1:])
 sent = re.findall(r'R"\((.*?)\)"', header, flags=re.DOTALL)
 shown = re.findall(r"^```lua\n(.*?)\n```$", page, flags=re.MULTILINE | re.DOTALL)
-stale = [script for script in shown if script not in sent and "…" not in script]
+stale = [script for script in shown if script not in map(str.rstrip, sent) and "…" not in script]
 print(f"{len(shown)} scripts, {len(stale)} of them not sent", *stale, sep="\n\n")
-digests = {hashlib.sha1(script.encode()).hexdigest() for script in sent}
+# with_next_token() puts the same function before several scripts.
+function, = re.findall(r'next_token_function\{R"\((.*?)\)"', header, flags=re.DOTALL)
+bodies = re.findall(r'with_next_token\(R"\((.*?)\)"', header, flags=re.DOTALL)
+whole = [function + script if script in bodies else script for script in sent if script != function]
+digests = {hashlib.sha1(script.encode()).hexdigest() for script in whole}
 wrong = digests ^ set(re.findall(r'"([0-9a-f]{40})"', header))
 print(f"{len(wrong)} digests without their script, or scripts without their digest", *sorted(wrong), sep="\n")
 sys.exit(bool(stale or wrong) or not shown)
