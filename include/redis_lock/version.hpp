@@ -5,9 +5,9 @@
 /// Version of the library (https://semver.org), as numbers that the preprocessor can compare.
 
 /// Increases with incompatible changes.
-#define REDIS_LOCK_VERSION_MAJOR 3
+#define REDIS_LOCK_VERSION_MAJOR 4
 /// Increases with new features.
-#define REDIS_LOCK_VERSION_MINOR 1
+#define REDIS_LOCK_VERSION_MINOR 0
 /// Increases with bug fixes.
 #define REDIS_LOCK_VERSION_PATCH 0
 
