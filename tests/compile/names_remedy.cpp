@@ -53,6 +53,9 @@ struct Awaitable {
 };
 struct AwaitableByFunction {};
 Awaiter operator co_await(AwaitableByFunction);
+struct QtFuture {
+  void waitForFinished();  // NOLINT(readability-identifier-naming): Qt's name
+};
 struct TaskByTraits {};  // like asio::awaitable
 template <class... Arguments>
 struct std::coroutine_traits<TaskByTraits, Arguments...> {
@@ -88,10 +91,39 @@ void return_unfinished_work(const redis_lock::Client& client, redis_lock::Cache&
   cache.invalidate("key", change<TaskByTraits>);
   cache.invalidate("key", change<std::vector<std::future<void>>>);
   cache.invalidate("key", change<std::shared_ptr<std::future<void>>>);
+  cache.invalidate("key", change<std::optional<QtFuture>>);
+  redis_lock::Leader{client, "n", lead<QtFuture>};
   redis_lock::Leader{client, "n", lead<std::future<int>>};
   redis_lock::Leader{"redis://host", "n", [](const auto&...) { return Task{}; }, {}};
   redis_lock::Leader{client, "n", std::function{lead<std::future<bool>&>}, {.expire = 1s}, follow};
   redis_lock::Leader{client, "n", [](auto, auto) mutable { return std::shared_future<void>{}; }};
+#endif
+}
+
+template <class Term>
+void lead_with(std::stop_token, Term) noexcept;
+template <class Term>
+struct Functor {
+  void operator()(const std::stop_token&, Term) &;
+};
+
+// Each mistake has another type of function, because a compiler reports each type only once.
+void narrow_terms(const redis_lock::Client& client) {
+  using redis_lock::Leader;
+  const Leader right{client, "n", lead_with<std::uint64_t>};
+#ifdef MISTAKES
+  Functor<int> functor;
+  // refused: term needs 64 bits. Declare that parameter of the function as std::uint64_t
+  Leader{client, "n", [](std::stop_token, int) {}};
+  Leader{client, "n", [&](const std::stop_token&, unsigned) mutable noexcept {}, {.expire = 1s}};
+  Leader{client, "n", [](auto, int) {}};
+  Leader{client, "n", [](const auto&, const std::int32_t&) { return true; }};
+  Leader{client, "n", [](std::stop_token, float) {}};
+  Leader{client, "n", lead_with<short>};
+  Leader{client, "n", &lead_with<std::uint32_t>};
+  Leader{client, "n", Functor<bool>{}};
+  Leader{client, "n", std::ref(functor)};
+  Leader{client, "n", std::function<void(std::stop_token, int)>{}};
 #endif
 }
 
@@ -149,6 +181,9 @@ struct Detached {
     InitialAwaiter initial_suspend();
   };
 };
+struct NeverReady {
+  [[nodiscard]] constexpr bool await_ready() const { return false; }
+};
 struct EagerTask : Detached<std::suspend_never> {
   std::coroutine_handle<> handle;
 };
@@ -163,6 +198,8 @@ void return_from_callbacks(Lock& lock) {
   // refused: move its guard into the work
   redis_lock::async_lock(lock, done<std::future<char>>);
   redis_lock::async_lock_for(lock, 1s, done<Detached<std::suspend_always>>);
+  redis_lock::async_lock(lock, done<Detached<NeverReady>>);
+  redis_lock::async_lock(lock, done<std::vector<QtFuture>>);
 #endif
 }
 
