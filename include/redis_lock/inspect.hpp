@@ -28,6 +28,9 @@ struct HeldLock {
   /// Remaining time of the lease, by the clock of the server. Empty if the lock has no expiry.
   std::optional<std::chrono::milliseconds> time_left{};
   LockKind kind = LockKind::lock;  ///< what is held
+  /// Whether this is a stand-in, which keeps others out for a holder that has lost its lock in a
+  /// restart or a failover of Redis, and may still be working: see docs/restarts.md.
+  bool is_stand_in = false;
 };
 
 /// Returns all held locks whose key begins with `key_prefix`, sorted by name. It is not a snapshot

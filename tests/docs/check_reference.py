@@ -27,7 +27,7 @@ Endpoint: host port unix_socket sentinel cluster tls username password database 
     command_timeout retry_for max_idle origin credentials key_namespace
     allow_eviction;
 Event: kind name id duration reason error message failing_since;
-HeldLock: name owner time_left kind;
+HeldLock: name owner time_left kind is_stand_in;
 NodeStatus: address works failing_since error reason;
 Options: expire auto_renewal max_hold min_hold signal_expire deferred_unlock local_handoffs id id_prefix key_prefix
     signal_prefix fencing fence_prefix replicas on_lost on_error on_event on_wait_ended

@@ -20,8 +20,8 @@ inline constexpr std::string_view placeholder_suffix{"\x1fkept"};
 /// The last four of the 32 digits in the id of a lock on a borrowed connection. Only WaitRule reads
 /// this mark, so another id that ends in the same way by chance cannot affect mutual exclusion.
 inline constexpr std::string_view borrowed_mark{"b0b0"};
-/// The last four digits in the id of a StandIn. Only RestartRule reads this mark, so another id
-/// that ends in the same way by chance can only prolong a wait.
+/// The last four digits in the id of a StandIn. IdSource generates no id that ends in this mark.
+/// Another program's id may do so by chance, which cannot affect mutual exclusion.
 inline constexpr std::string_view stand_in_mark{"51de"};
 
 /// Returns the id of the stand-in for the holder `id`. It differs from `id`, even if that has the
@@ -30,6 +30,13 @@ inline constexpr std::string_view stand_in_mark{"51de"};
   id.resize(id.size() - stand_in_mark.size());
   id.back() = id.back() == '0' ? '1' : '0';
   return id.append(stand_in_mark);
+}
+
+/// Returns whether `id` is that of a stand-in: it ends in 32 hexadecimal digits, of which the last
+/// are the stand_in_mark.
+[[nodiscard]] inline bool is_stand_in(std::string_view id) {
+  return id.ends_with(stand_in_mark) && id.size() >= 32 &&
+         id.find_first_not_of("0123456789abcdef", id.size() - 32) == id.npos;
 }
 
 /// Returns whether `id` ends with placeholder_suffix, which marks a lock that was released but
@@ -77,6 +84,7 @@ class IdSource {
       digits[i + 16] = "0123456789abcdef"[low >> 60];
     }
     if (is_borrowed_) borrowed_mark.copy(digits + 32 - borrowed_mark.size(), borrowed_mark.size());
+    if (id.ends_with(stand_in_mark)) id.back() = 'f';
     return id;
   }
 
