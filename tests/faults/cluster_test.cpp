@@ -297,6 +297,8 @@ TEST_F(MovingSlot, IsFollowedByAReleaseWhoseConnectionThenCarriesAWait) {
 
 TEST_F(MovingSlot, IsFollowedByGuardedWritesAndTokens) {
   Lock lock{client, name, fenced()}, other{Client{uri}, name, fenced()};
+  // The clock cannot replace this counter, so the last token shows that it has moved, too.
+  fleet().redis(key).command("SET", "lock-fence:{" + name + "}", counter_ahead_of_the_clock);
   lock.lock();
   migrate();
   const auto data = "data:{" + name + "}";
@@ -309,7 +311,7 @@ TEST_F(MovingSlot, IsFollowedByGuardedWritesAndTokens) {
   EXPECT_EQ(acquired.wait_for(200ms), std::future_status::timeout) << "the fence may be anywhere";
   finish();
   EXPECT_TRUE(acquired.get());
-  EXPECT_EQ(other.fencing_token(), 2U);
+  EXPECT_EQ(other.fencing_token(), counter_ahead_of_the_clock + 2);
 }
 
 TEST_F(MovingSlot, CostsNoNewConnection) {

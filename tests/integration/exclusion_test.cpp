@@ -346,6 +346,7 @@ TEST_P(WriterInRedis, KeepsEachReaderUntilItsLeaseHasEnded) {
 
 TEST_P(WriterInRedis, GetsItsLeaseAndTokenOnlyAfterTheLastReader) {
   const auto& readers = keys.opposite_holders_key;
+  if (GetParam().has_fencing) redis.command("SET", keys.fence, counter_ahead_of_the_clock);
   for (const int hours : {1, 2, 3})
     redis.command("ZADD", readers, server_time(redis) + hours * 3'600'000, hours);
   EXPECT_FALSE(is_changed_by(
@@ -360,7 +361,8 @@ TEST_P(WriterInRedis, GetsItsLeaseAndTokenOnlyAfterTheLastReader) {
   const auto reply = attempt(own_id, 9h, Approach::waited);
   ASSERT_TRUE(is_grant(reply));
   expect_lease(own_id, 9h);
-  EXPECT_EQ(reply.elements.back().text, GetParam().has_fencing ? "1" : "");
+  EXPECT_EQ(reply.elements.back().text,
+            GetParam().has_fencing ? std::to_string(counter_ahead_of_the_clock + 1) : "");
 }
 
 /// Holds the server, so that it starts before the base class LockCalls connects.

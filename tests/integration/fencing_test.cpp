@@ -50,6 +50,7 @@ TEST_F(Fencing, TokenNeedsAnAcquisitionWithTheOption) {
 
 TEST_F(Fencing, HoldersWithAndWithoutExcludeEachOther) {
   Lock with{client, name, fenced()}, without{client, name, leased_for(30s)};
+  redis.command("SET", fence, counter_ahead_of_the_clock);
   with.lock();
   EXPECT_FALSE(without.try_lock());
   with.unlock();
@@ -58,7 +59,7 @@ TEST_F(Fencing, HoldersWithAndWithoutExcludeEachOther) {
   EXPECT_FALSE(with.try_lock_for(50ms));
   without.unlock();
   EXPECT_TRUE(with.try_lock());
-  EXPECT_EQ(with.fencing_token(), 2U) << "only acquisitions count";
+  EXPECT_EQ(with.fencing_token(), counter_ahead_of_the_clock + 2) << "only acquisitions count";
 }
 
 TEST_F(Fencing, AcquiresWithTheConfiguredLease) {
@@ -78,10 +79,11 @@ TEST_F(Fencing, FenceHasNoExpiryAndOutlivesReset) {
   const auto own_fence = options.fence_prefix + name;
   Lock lock{context.get(), name, options};
   lock.lock();
+  const auto token = lock.fencing_token();
   EXPECT_EQ(redis.integer("PTTL", own_fence), -1);
   EXPECT_TRUE(lock.reset());
-  EXPECT_EQ(redis.string("GET", own_fence), "1");
-  EXPECT_EQ(lock.fencing_token(), 1U);
+  EXPECT_EQ(redis.string("GET", own_fence), std::to_string(token));
+  EXPECT_EQ(lock.fencing_token(), token);
 }
 
 TEST_F(Fencing, CounterThatCannotBeIncrementedFailsTheAcquisition) {

@@ -356,7 +356,8 @@ TEST_F(AMultiLock, HoldsAllItsLocksUntilItIsUnlockedOrDestroyed) {
   {
     MultiLock locks{client, {a, b}, with(&Options::fencing, true)};
     EXPECT_EQ(error_of([&] { locks.throw_if_lost(); }), errc::not_owned);
-    for (const unsigned token : {1U, 2U}) {
+    redis.command("SET", "lock-fence:" + b, counter_ahead_of_the_clock);
+    for (const auto token : {counter_ahead_of_the_clock + 1, counter_ahead_of_the_clock + 2}) {
       const std::lock_guard guard{locks};
       EXPECT_TRUE(locks.owns_lock() && is_held(a) && is_held(b));
       EXPECT_EQ(locks.at(b).fencing_token(), token);

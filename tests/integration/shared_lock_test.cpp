@@ -258,7 +258,7 @@ TEST_F(SharedLocking, AWaitingWriterHasNeitherTokenNorGuard) {
   EXPECT_EQ(error_of([&] { writer.guarded_set(name, "too early"); }), errc::not_owned);
   lock.unlock_shared();
   ASSERT_TRUE(waits.get());
-  EXPECT_EQ(writer.fencing_token(), 1U);
+  EXPECT_EQ(redis.string("GET", shared.fence), std::to_string(writer.fencing_token()));
   writer.guarded_set(name, "by the writer");
   redis.command("SET", shared.gate, "somebody");
   EXPECT_EQ(error_of([&] { writer.guarded_set(name, "late"); }), errc::lease_lost);

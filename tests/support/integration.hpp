@@ -92,6 +92,10 @@ inline constexpr milliseconds renewable_lease{1500};
 /// throws if two replies in a row take longer than the lease.
 inline constexpr milliseconds expiring_lease{300};
 
+/// A value of a fencing counter that the server's clock reaches only after centuries. From this
+/// value on, tokens count by one.
+inline constexpr long long counter_ahead_of_the_clock = 1'000'000'000'000'000;
+
 /// Waits until leases of this Client have been renewed so often.
 [[nodiscard]] inline bool renews(const Client& client, unsigned times = 1) {
   const auto before = client.stats().renewed;
