@@ -214,6 +214,12 @@ TEST_F(FakeLocks, TokensIncreaseWithEachAcquisition) {
   EXPECT_EQ(error_of([&] { return lock->fencing_token(); }), errc::not_owned);
 }
 
+TEST_F(FakeLocks, TokensNeedMoreThan32BitsAndAreTheSameInEachRun) {
+  const auto fenced = make({.fencing = true});
+  fenced->lock();
+  EXPECT_EQ(fenced->fencing_token(), 10'000'000'000'001U);
+}
+
 TEST_F(FakeLocks, TokensKeepIncreasingAfterAResetOrALoss) {
   const auto first = make({.fencing = true}), second = make({.fencing = true});
   first->lock();
