@@ -235,5 +235,16 @@ TEST_F(PausedThread, LearnsThatAQuorumHasConfirmedItsExtensionTooLate) {
   }
 }
 
+// Without this report, the tests of a frozen server would fail with no hint at the cause.
+TEST(PausedTestServer, ReportsThatASignalFromOutsideHasContinuedIt) {
+  RedisServer server;
+  server.pause();
+  EXPECT_NO_THROW(server.resume());
+  EXPECT_NO_THROW(server.resume()) << "the test itself has continued the server";
+  server.pause();
+  ASSERT_EQ(::kill(server.pid(), SIGCONT), 0);
+  EXPECT_THAT(message_of([&] { server.resume(); }), HasSubstr("is no longer stopped"));
+}
+
 }  // namespace
 }  // namespace redis_lock_test

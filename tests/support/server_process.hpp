@@ -5,6 +5,7 @@
 #include <sstream>
 #include <stdexcept>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "eventually.hpp"
@@ -29,6 +30,7 @@ class ServerProcess : public Program {
   void start(std::vector<std::string> arguments, const std::string& log, Answers&& answers) {
     arguments.insert(arguments.begin(), server_program());
     Program::start(arguments);
+    is_paused_ = false;
     const auto fail = [&](const std::string& reason) {
       std::ostringstream message;
       message << "this test needs redis-server (" << server_program() << "): " << reason;
@@ -51,6 +53,36 @@ class ServerProcess : public Program {
       fail("does not answer PING");
     }
   }
+
+  /// Sends SIGSTOP, and returns once the server is paused.
+  void pause() {
+    Program::pause();
+    is_paused_ = true;
+  }
+  /// Continues the server. Throws std::runtime_error if something else has continued it since
+  /// pause(). The server has then replied while the test assumed that it could not.
+  void resume() {
+    if (std::exchange(is_paused_, false) && is_executing()) {
+      throw std::runtime_error("the paused server (pid " + std::to_string(pid()) +
+                               ") is no longer stopped: a SIGCONT from outside the test has "
+                               "continued it, which can explain any other failure of this test");
+    }
+    Program::resume();
+  }
+
+ private:
+  /// Returns whether the process is known to be neither stopped nor ended.
+  [[nodiscard]] bool is_executing() const {
+#ifdef _WIN32
+    return false;  // only tests/windows/keeper.py can see the process
+#else
+    siginfo_t state{};
+    constexpr int changes = WSTOPPED | WEXITED | WNOWAIT | WNOHANG;
+    return ::waitid(P_PID, static_cast<id_t>(pid()), &state, changes) == 0 && state.si_pid == 0;
+#endif
+  }
+
+  bool is_paused_ = false;  // whether pause() was called after the last start() or resume()
 };
 
 }  // namespace redis_lock_test
