@@ -149,9 +149,11 @@ TEST_F(Rights, OfTheFrontPageWorkAsWritten) {
 
 TEST_F(Rights, OfLocksAreAllNeeded) {
   expect_least(rights::locks, "", &Rights::use_locks);
-  expect_least(rights::fencing, rights::locks, [](const Client& client, const Options& options) {
-    use_locks(client, with(&Options::fencing, true, options));
-  });
+  // The right to TIME is optional: see faults/token_test.cpp.
+  expect_least(without("+time", rights::fencing), rights::locks,
+               [](const Client& client, const Options& options) {
+                 use_locks(client, with(&Options::fencing, true, options));
+               });
   expect_least(rights::endpoint, rights::locks, [this](const Client&, const Options& options) {
     auto endpoint = user;
     endpoint.database = 1;
