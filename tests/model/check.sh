@@ -30,6 +30,10 @@ ended_late="$ended $late_1"
 frozen_late="$frozen $late_1"
 frozen_late_2="$frozen -DRENEWAL -DLATE -DN=2 -DIDS=6 -DLOSSES=2 -DCRASHES=1"
 
+# Further sets, for restart.pml.
+snapshot="-DSTAND_INS -DSNAPSHOT"
+undoing="-DSTAND_INS -DUNDOING"
+
 # The errors that a test can expect, as SPIN's checker, pan, prints them.
 deadlock="invalid end state"
 not_served="acceptance cycle"
@@ -193,6 +197,23 @@ restart-limit-new-client | restart | safe        | $not_alone  | -DSTAND_INS -DN
 restart-limit-late       | restart | safe        | $not_alone  | -DSTAND_INS -DLATE_STAND_IN
 restart-limit-told       | restart | safe        | $not_alone  | -DSTAND_INS -DCOUNT_TOLD
 restart-limit-reset      | restart | safe        | $not_honest | -DSTAND_INS -DRESETS=1 -DCOUNT_RESET
+
+restart-snapshot           | restart | safe served | holds       | $snapshot -DCRASHES=1
+restart-snapshot-others    | restart | safe        | holds       | $snapshot -DNEW_CLIENTS -DRESETS=1
+restart-undoing            | restart | safe        | holds       | $snapshot -DUNDOING -DCRASHES=1
+restart-undoing-signals    | restart | safe served | holds       | $undoing -DSIGNALS_ONLY
+restart-gives-up           | restart | safe        | $not_alone  | $snapshot -DGIVES_UP
+restart-not-prolonged      | restart | safe        | $not_alone  | $snapshot -DNOT_PROLONGED
+restart-kept-for-ever      | restart | safe        | $deadlock   | $snapshot -DKEPT_FOR_EVER
+restart-deletes-kept       | restart | safe        | $not_alone  | -DSTAND_INS -DNEW_CLIENTS -DDELETES_KEPT
+restart-takes-late         | restart | safe        | $not_honest | $snapshot -DRESETS=1 -DTAKES_LATE
+restart-keeps-late         | restart | safe        | $not_honest | $snapshot -DRESETS=1 -DKEEPS_LATE
+restart-no-undoing         | restart | safe        | $not_alone  | $undoing -DNO_UNDOING
+restart-no-retry           | restart | safe        | $not_alone  | $undoing -DNO_RETRY
+restart-limit-next-caller  | restart | safe        | $not_alone  | -DSTAND_INS -DNEW_CLIENTS -DCOUNT_NEXT_CALLER
+restart-limit-late-undoing | restart | safe        | $not_alone  | $undoing -DLATE_UNDOING
+restart-limit-late-release | restart | safe        | $not_alone  | $snapshot -DLATE_RELEASE
+restart-limit-early-reset  | restart | safe        | $not_honest | $snapshot -DRESETS=1 -DCOUNT_EARLY_RESET
 "
 
 fail() {
