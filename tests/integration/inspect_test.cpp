@@ -1,4 +1,5 @@
 #include <redis_lock/detail/client/keyspace.hpp>
+#include <redis_lock/detail/protocol/id.hpp>
 
 #include "support/integration.hpp"
 
@@ -86,6 +87,52 @@ TEST_F(HeldLocks, IncludeReadersWritersAndPermits) {
   EXPECT_EQ(redis_lock::reset_all(client), 3U) << "two locks, one semaphore";
   EXPECT_EQ(redis.string("GET", "shared-lock-fence:written"), "7");
   EXPECT_TRUE(redis.exists("semaphore:string"));
+}
+
+TEST_F(HeldLocks, MarkTheStandInOfEachKindOfHolder) {
+  RedisServer restarted;
+  const Client its{restarted.uri()};
+  const auto named = with(&Options::id, "worker");
+  Lock plain{its, "plain"}, lock{its, "lock", named};
+  SharedLock read{its, "read", named}, written{its, "written", named};
+  Semaphore permit{its, "permit", 2, named};
+  plain.lock();
+  lock.lock();
+  read.lock_shared();
+  written.lock();
+  permit.acquire();
+  const auto count_stand_ins = [&] {
+    return std::ranges::count_if(redis_lock::held_locks(its), &HeldLock::is_stand_in);
+  };
+  EXPECT_EQ(count_stand_ins(), 0);
+
+  restarted.restart();
+  ASSERT_TRUE(eventually([&] { return count_stand_ins() == 5; }));
+  const auto held = redis_lock::held_lock(its, "lock").value_or(HeldLock{});
+  EXPECT_TRUE(held.is_stand_in);
+  EXPECT_EQ(held.owner, "worker");
+  Semaphore newcomer{its, "permit", 2, with(&Options::id, "newcomer")};
+  newcomer.acquire();
+  const auto permits = redis_lock::holders(its, "permit", LockKind::permit);
+  ASSERT_EQ(permits.size(), 2U);
+  EXPECT_FALSE(permits[0].is_stand_in);
+  EXPECT_TRUE(permits[1].is_stand_in);
+}
+
+TEST_F(HeldLocks, DoNotMarkOtherIdsThatEndLikeAStandIn) {
+  Lock named{client, "named", with(&Options::id, std::string(28, '0') + "51de")};
+  named.lock();
+  redis.string("SET", "lock:short", "51de");
+  redis.string("SET", "lock:foreign", "the id of a host of another program, 51de");
+  const auto locks = redis_lock::held_locks(client);
+  EXPECT_EQ(locks.size(), 3U);
+  for (const auto& lock : locks) EXPECT_FALSE(lock.is_stand_in) << lock.name;
+}
+
+// Purely random digits would end in the mark 15 times on average.
+TEST(IdOfAHolder, NeverLooksLikeThatOfAStandIn) {
+  const redis_lock::detail::IdSource ids;
+  for (int i = 0; i < 1'000'000; ++i) ASSERT_FALSE(redis_lock::detail::is_stand_in(ids.next()));
 }
 
 TEST_F(HeldLocks, OmitWhatTheUserMayNotSee) {

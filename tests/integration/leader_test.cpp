@@ -6,6 +6,8 @@
 #include <stdexcept>
 #include <stop_token>
 
+#include <redis_lock/detail/protocol/id.hpp>
+
 #include "support/await_sleep.hpp"
 #include "support/integration.hpp"
 #include "support/proxy.hpp"
@@ -147,22 +149,24 @@ TEST_F(LeaderElection, ReportsEachTermOfANamedInstance) {
 using LeaderTerm = OfLeader;
 
 TEST_F(LeaderTerm, ShortTermsBackOffAndHaveIncreasingNumbers) {
-  redis.command("SET", "lock-fence:" + name, "41");
+  constexpr std::uint64_t counter = 1'000'000'000'000'041;  // ahead of the server's time
+  redis.command("SET", "lock-fence:" + name, std::to_string(counter));
   const Stopwatch watch;
   Leader leader{client, name, [&](auto, std::uint64_t term) { terms.add(term); }, reported()};
   ASSERT_TRUE(terms_are(5));
   EXPECT_GE(watch.elapsed(), 50ms + 100ms + 200ms + 400ms);
   const auto numbers = terms.values();
-  for (std::size_t i = 0; i < numbers.size(); ++i) EXPECT_EQ(numbers[i], 42 + i);
+  for (std::size_t i = 0; i < numbers.size(); ++i) EXPECT_EQ(numbers[i], counter + 1 + i);
   EXPECT_THAT(messages.values(), IsEmpty());
 }
 
 TEST_F(LeaderTerm, LongOneMakesPausesShortAgain) {
   Stopwatch since_long_term;
   Leader leader{client, name, [&](std::stop_token, std::uint64_t term) {
-                  if (term == 5) std::this_thread::sleep_for(5100ms);
-                  if (term == 6) messages.add(std::to_string(since_long_term.elapsed().count()));
-                  if (term == 5) since_long_term = {};
+                  const auto number = terms.size() + 1;
+                  if (number == 5) std::this_thread::sleep_for(5100ms);
+                  if (number == 6) messages.add(std::to_string(since_long_term.elapsed().count()));
+                  if (number == 5) since_long_term = {};
                   terms.add(term);
                 }};
   ASSERT_TRUE(terms_are(6));
@@ -224,6 +228,68 @@ TEST_F(LeaderWithoutRedis, StopsAndLeadsAgainWhenItIsBack) {
   server.restart();
   ASSERT_TRUE(terms_are(2));
   EXPECT_TRUE(leader.leads());
+  EXPECT_GT(terms.values()[1], terms.values()[0]) << "although the counter was lost";
+}
+
+/// A Leader on a server of its own, whose `on_other` records its ids in `others`.
+class LeaderAfterRestart : public OfLeader {
+ protected:
+  auto record_others() {
+    return [this](const std::string& id) { others.add(id); };
+  }
+  /// Waits until `on_other` would have been called for the id that the key has now. The watcher
+  /// reports an id when it has read it twice, and then begins a third poll.
+  [[nodiscard]] bool has_watcher_seen_the_key() {
+    const auto before = polls.load();
+    return eventually([&] { return polls >= before + 3; });
+  }
+  void SetUp() override {
+    proxy.intercept([this](const Command& command) {
+      if (command.front() == "GET") ++polls;
+      return Treatment{};
+    });
+  }
+
+  RedisServer server;
+  Redis its{server.uri()};
+  std::atomic<int> polls{0};
+  Proxy proxy{server.endpoint()};
+  SyncLog<std::string> others;
+};
+
+TEST_F(LeaderAfterRestart, DoesNotReportItsStandIn) {
+  std::stop_source may_return;
+  const auto end_slowly = [&](const std::stop_token&, std::uint64_t term) {
+    terms.add(term);
+    until_stopped(may_return.get_token());
+  };
+  const Leader leader{proxy.uri(), name, end_slowly, with(&Options::id, "own", reported()),
+                      record_others()};
+  EXPECT_TRUE(terms_are(1));
+  server.restart();
+  EXPECT_TRUE(eventually([&] { return its.exists(key); }));
+  EXPECT_TRUE(has_watcher_seen_the_key());
+  EXPECT_TRUE(
+      redis_lock::held_lock(server.uri(), name).value_or(redis_lock::HeldLock{}).is_stand_in);
+  EXPECT_THAT(others.values(), IsEmpty());
+  may_return.request_stop();
+}
+
+// An old snapshot can bring back the id of an earlier term, or that of its stand-in.
+TEST_F(LeaderAfterRestart, DoesNotReportItsEarlierTerms) {
+  Leader leader{proxy.uri(), name, leading(), reported(), record_others()};
+  ASSERT_TRUE(terms_are(1));
+  const auto first_id = its.string("GET", key).value_or("");
+  leader.set_eligible(false);
+  leader.set_eligible(true);
+  ASSERT_TRUE(terms_are(2));
+  for (const auto& id : {first_id, redis_lock::detail::stand_in_id(first_id)}) {
+    its.command("SET", key, id);
+    ASSERT_TRUE(has_watcher_seen_the_key());
+  }
+  its.command("SET", key, "another");
+  ASSERT_TRUE(eventually([&] { return others.size() > 0; }));
+  EXPECT_THAT(others.values(), ElementsAre("another"));
 }
 
 TEST_F(LeaderWithoutRedis, CampaignsPauseAndStopAtOnce) {
@@ -253,10 +319,12 @@ TEST_F(LeaderWithoutRedis, StopsQueryingTheLeaderImmediately) {
 using LeaderFailure = OfLeader;
 
 TEST_F(LeaderFailure, ReleasesTheLockPausesAndIsReported) {
-  const auto fail = [this](std::stop_token, std::uint64_t term) {
+  // Each Leader has its own copy, which counts that Leader's terms.
+  const auto fail = [this, number = 0](std::stop_token, std::uint64_t term) mutable {
     terms.add(term);
-    if (term == 1) throw Error{errc::protocol_error, "mine"};
-    if (term == 2) throw 42;
+    ++number;
+    if (number == 1) throw Error{errc::protocol_error, "mine"};
+    if (number == 2) throw 42;
     throw std::runtime_error{"boom"};
   };
   Leader silent{client, name + "-2", fail};
