@@ -1,3 +1,5 @@
+#include <redis_lock/detail/protocol/scripts.hpp>
+
 #include "../../tools/redis-lock/waiters.hpp"
 #include "command.hpp"
 
@@ -176,6 +178,51 @@ TEST_F(OperatorCommand, ShowsFreeLocksToAReadOnlyUser) {
   redis.command("SET", "semaphore:exports", "a string");
   EXPECT_EQ(status_of({"show", "--semaphore", "exports"}, uri), 69);
   EXPECT_THAT(err(), HasSubstr("WRONGTYPE"));
+}
+
+TEST_F(OperatorCommand, MarksStandIns) {
+  RedisServer restarted;
+  const auto uri = restarted.uri();
+  const Client client{uri};
+  const auto named = with(&Options::id, "worker");
+  Lock lock{client, "a", named};
+  SharedLock read{client, "b", named}, written{client, "c", named};
+  Semaphore permit{client, "d", 2, named};
+  lock.lock();
+  read.lock_shared();
+  written.lock();
+  permit.acquire();
+  restarted.restart();
+  ASSERT_TRUE(eventually([&] { return redis_lock::held_locks(client).size() == 4; }));
+  Redis{uri}.command("SET", "lock:e", "ordinary");
+
+  // The expected table, with `titles` and `cells` between the kind and the note.
+  const auto table = [](const std::string& titles, const std::string& cells) {
+    auto text = "NAME\tHOLDER\tLEFT\tKIND" + titles + "\tNOTE\n";
+    for (const auto& [of, kind] :
+         {std::pair{"a", "lock"}, {"b", "reading"}, {"c", "writing"}, {"d", "permit"}})
+      text += std::string{of} + "\tworker\t[0-9.]+ s\t" + kind + cells + "\tstand-in\n";
+    return ::testing::MatchesRegex(text + "e\tordinary\tno expiry\tlock" + cells + "\n");
+  };
+  EXPECT_EQ(status_of({"list"}, uri), 0);
+  EXPECT_THAT(out(), table("", ""));
+  EXPECT_EQ(status_of({"list", "--waiters"}, uri), 0);
+  EXPECT_THAT(out(), table("\tWAITERS", "\t0"));
+  EXPECT_EQ(status_of({"list", "--json"}, uri), 0);
+  EXPECT_TRUE(json_is("[i['note'] for i in it] == 4 * ['stand-in'] + [None]"));
+
+  for (Words words : {Words{"show", "a"},
+                      {"show", "--shared", "b"},
+                      {"show", "--shared", "c"},
+                      {"show", "--semaphore", "d"}}) {
+    EXPECT_EQ(status_of(words, uri), 0);
+    EXPECT_THAT(out(), ::testing::EndsWith("stand-in\n"));
+    words.emplace_back("--json");
+    EXPECT_EQ(status_of(words, uri), 0);
+    EXPECT_THAT(out(), HasSubstr(R"("note": "stand-in")"));
+  }
+  EXPECT_EQ(status_of({"show", "e"}, uri), 0);
+  EXPECT_EQ(out(), "name:    e\nholder:  ordinary\nleft:    no expiry\n");
 }
 
 TEST_F(OperatorCommand, CountsWaitersOverUnixSockets) {
@@ -408,7 +455,8 @@ TEST(ClientLines, ShowWhichClientsAreBlocked) {
 
 // Whose waiters `list --waiters` counts, by what a server is asked for.
 
-class WaitersOfScripts : public CommandTest, public ::testing::WithParamInterface<const char*> {
+class WaitersOfScripts : public CommandTest,
+                         public ::testing::WithParamInterface<std::string_view> {
  protected:
   /// Holds the name, and has a client wait for it. When that is called, the server runs the commands, however slow the test is.
   [[nodiscard]] Context waiter_for(const std::string& lock, const std::string& commands) {
@@ -440,10 +488,16 @@ TEST_P(WaitersOfScripts, CountARetryingWaiterOnce) {
   EXPECT_EQ(*waiters, one_each);
 }
 
+INSTANTIATE_TEST_SUITE_P(ThisVersion, WaitersOfScripts,
+                         ::testing::Values(redis_lock::detail::make_value_script.digest,
+                                           redis_lock::detail::fenced_acquire_script.digest,
+                                           redis_lock::detail::write_lock_script.digest));
+// A fleet that is being upgraded still has waiters of 3.1.0.
 INSTANTIATE_TEST_SUITE_P(
-    , WaitersOfScripts,
+    EarlierVersions, WaitersOfScripts,
     ::testing::Values("26c07ea1f99f63123487a66bdd6fd7c50008d3a9",    // of call_once() and Cache
-                      "802b9ae845ee124fe41323d82db0dd13fa223f42"));  // with fencing
+                      "802b9ae845ee124fe41323d82db0dd13fa223f42",    // with fencing
+                      "73b5e896ae1b181b8865de5712ccf7ca535349fc"));  // of a SharedLock's writer
 
 }  // namespace
 }  // namespace redis_lock_test

@@ -57,8 +57,9 @@ class Namespaces : public CommandTest {
     ASSERT_TRUE(tenant.lock.try_lock() && tenant.writer.try_lock() &&
                 tenant.reader.try_lock_shared() && tenant.permit.try_acquire() &&
                 tenant.both.try_lock() && tenant.fake.try_lock());
-    EXPECT_EQ(tenant.lock.fencing_token(), 1U);
-    EXPECT_EQ(tenant.writer.fencing_token(), 1U);
+    // The tenant's user could not take a token from a counter outside its namespace.
+    EXPECT_GT(tenant.lock.fencing_token(), 0U);
+    EXPECT_GT(tenant.writer.fencing_token(), 0U);
 
     EXPECT_EQ(tenant.cache.get("value"), std::nullopt);
     tenant.cache.set("value", "old", 1h);
@@ -203,9 +204,11 @@ TEST_F(Namespaces, GiveTheSameLockAsTheEquivalentPrefixes) {
   ASSERT_TRUE(inside.try_lock());
   EXPECT_FALSE(outside.try_lock());
   inside.unlock();
+  EXPECT_TRUE(redis.exists("staging:lock-fence:" + name));
+  redis.command("SET", "staging:lock-fence:" + name, "1000000000000001");  // ahead of the clock
   EXPECT_TRUE(redis.exists("staging:lock-signal:" + name));
   ASSERT_TRUE(outside.try_lock());
-  EXPECT_EQ(outside.fencing_token(), 2U);
+  EXPECT_EQ(outside.fencing_token(), 1'000'000'000'000'002U);
 
   redis_lock::FakeLock fake{server.uri("namespace=staging"), name};
   ASSERT_TRUE(fake.try_lock());
@@ -306,15 +309,16 @@ TEST_F(MovingIntoANamespace, NestedCallsRunAJobOnceInEachPeriod) {
 
 TEST_F(MovingIntoANamespace, CopiedKeysKeepTheMarkerAndTheTokens) {
   const auto print_token = run({"--fencing"}, "echo $REDIS_LOCK_FENCE");
+  const auto counter = "lock-fence:" + name;
+  redis.command("SET", counter, "1000000000000000");  // ahead of the clock
   ASSERT_EQ(status_of(print_token, old_uri), 0);
   ASSERT_TRUE(runs_job({old_uri}));
-  const auto counter = "lock-fence:" + name;
   redis.command("SET", "staging:" + counter, redis.string("GET", counter).value());
   redis.command("SET", "staging:once:job", redis.string("GET", "once:job").value(), "PX",
                 redis.integer("PTTL", "once:job"));
   EXPECT_FALSE(runs_job({new_uri}));
   EXPECT_EQ(status_of(print_token, new_uri), 0);
-  EXPECT_EQ(out(), "2\n");
+  EXPECT_EQ(out(), "1000000000000002\n");
 }
 
 }  // namespace

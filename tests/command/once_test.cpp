@@ -138,7 +138,7 @@ TEST_F(OnceCommand, NamesTheHolderOfARunningJob) {
 
 TEST_F(OnceCommand, SetsTheSameVariablesAsRun) {
   EXPECT_EQ(status_of(once({"--fencing"}, "echo $REDIS_LOCK_NAME $REDIS_LOCK_FENCE")), 0);
-  EXPECT_EQ(out(), name + " 1\n");
+  EXPECT_EQ(out(), name + " " + redis.string("GET", "lock-fence:" + marker).value() + "\n");
   EXPECT_THAT(redis.string("GET", marker).value_or(""),
               StartsWith(redis_lock::host_and_pid().substr(0, 3)));
 }

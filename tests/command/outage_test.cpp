@@ -19,6 +19,24 @@ class WaitInOutage : public CommandTest {
     return all;
   }
 
+  /// Waits until the latest process has printed `text` on its standard error.
+  [[nodiscard]] bool prints(const std::string& text) const {
+    return eventually([&] { return err().contains(text); });
+  }
+  /// Lets "somebody" hold the lock of each kind of wait on `its` server.
+  void hold_each_kind(Redis its) const {
+    its.command("SET", key, "somebody");
+    its.command("SET", "lock:once:" + name, "somebody");
+    its.command("ZADD", "semaphore:" + name, "9e12", "somebody");
+  }
+  [[nodiscard]] bool gets_one_waiter() const {
+    return eventually([&] { return Redis{failing.uri()}.info("blocked_clients") == 1; });
+  }
+
+  static constexpr auto log_of_outage =
+      "redis-lock: waiting for [^\n]* somebody\n"
+      "redis-lock: Redis is unreachable: [^\n]+\n"
+      "redis-lock: Redis is back\n";
   RedisServer failing{any_transport, {"--appendonly", "yes", "--appendfsync", "always"}};
 };
 
@@ -54,6 +72,65 @@ TEST_F(WaitInOutage, OutlastsARestartOnceItHasFoundTheLockHeld) {
   of_once.unlock();
   permit.unlock();
   for (auto& each : standbys) EXPECT_EQ(status_of(each), 3);
+}
+
+TEST_F(WaitInOutage, IsReportedWithVerboseWhileTheLockIsStillHeld) {
+  hold_each_kind(Redis{failing.uri()});
+  auto waits = each_kind_of_wait({"--verbose"});
+  waits.append_range(each_kind_of_wait({"--verbose", "--wait", "1h"}));
+  for (const auto& words : waits) {
+    SCOPED_TRACE(::testing::PrintToString(words));
+    auto child = start(words, failing.uri());
+    ASSERT_TRUE(gets_one_waiter() && prints("somebody"));
+    failing.kill();
+    ASSERT_TRUE(prints("unreachable"));
+    EXPECT_FALSE(err().contains("back"));
+    failing.restart();
+    ASSERT_TRUE(prints("back") && gets_one_waiter());
+    child.kill(SIGTERM);
+    EXPECT_EQ(death_of(child), SIGTERM);
+    EXPECT_THAT(err(), ::testing::MatchesRegex(log_of_outage));
+  }
+}
+
+// The proxy fails each poll, but not the wait, which gets the lock before any poll succeeds.
+TEST_F(WaitInOutage, IsReportedOnceAndEndsWithTheAcquisition) {
+  held_by_somebody();
+  std::atomic<int> polls{0};
+  Proxy proxy{server.endpoint()};
+  proxy.intercept([&](const Command& command) {
+    const bool fails = command.front() == "GET" && ++polls > 1;
+    return fails ? Treatment{.own_reply = "-LOADING the data set\r\n"} : Treatment{};
+  });
+  auto child = start(run({"--verbose"}, "exit 3"), proxy.uri());
+  ASSERT_TRUE(eventually([&] { return polls > 3; }));
+  released_by_somebody();
+  EXPECT_EQ(status_of(child), 3);
+  EXPECT_THAT(err(), ::testing::MatchesRegex(log_of_outage));
+}
+
+TEST_F(WaitInOutage, IsNotReportedForASlowServerOrAClosedIdleConnection) {
+  held_by_somebody();
+  auto child = start(run({"--verbose"}, "true"), server.uri("command_timeout=20s"));
+  ASSERT_TRUE(gets_waiters() && prints("somebody"));
+  redis.command("CLIENT", "KILL", "TYPE", "normal");
+  redis.command("SET", key, "second");
+  ASSERT_TRUE(prints("second"));
+  redis.command("CLIENT", "PAUSE", 2000);
+  redis.command("SET", key, "third");
+  ASSERT_TRUE(prints("third"));
+  EXPECT_FALSE(err().contains("Redis")) << err();
+}
+
+TEST_F(WaitInOutage, IsSilentWithoutVerbose) {
+  hold_each_kind(Redis{failing.uri()});
+  auto child = start(run({}, "true"), failing.uri());
+  ASSERT_TRUE(gets_one_waiter());
+  failing.kill();
+  EXPECT_FALSE(eventually([&] { return !err().empty(); }, 1500ms));
+  failing.restart();
+  ASSERT_TRUE(gets_one_waiter());
+  EXPECT_EQ(err(), "");
 }
 
 TEST_F(WaitInOutage, DoesNotProlongTheReleaseOfAFormerWaiter) {

@@ -1,3 +1,6 @@
+#include <cstdint>
+#include <limits>
+
 #include "../../tools/redis-lock/run.hpp"
 #include "command.hpp"
 
@@ -37,7 +40,9 @@ TEST_F(RunCommand, HoldsTheLockAndDescribesItToTheCommand) {
   const auto environment = content_of(file("env"));
   EXPECT_THAT(environment, HasSubstr("REDIS_LOCK_NAME=" + name + "\n"));
   EXPECT_THAT(environment, HasSubstr("REDIS_LOCK_ID=" + id + "\n"));
-  EXPECT_THAT(environment, HasSubstr("REDIS_LOCK_FENCE=1\n"));
+  EXPECT_THAT(
+      environment,
+      HasSubstr("REDIS_LOCK_FENCE=" + redis.string("GET", "lock-fence:" + name).value() + "\n"));
   go();
   EXPECT_EQ(child.exit_code(), 0);
   EXPECT_TRUE(is_free());
@@ -76,8 +81,9 @@ TEST_F(RunCommand, KeepsNoLockIfTheCommandCannotStart) {
 }
 
 TEST_F(RunCommand, KeepsTheFencingCounterUnderTheGivenPrefix) {
-  EXPECT_EQ(status_of(run({"--fencing", "--fence-prefix", "f:"}, "exit 0")), 0);
-  EXPECT_EQ(redis.string("GET", "f:" + name), "1");
+  EXPECT_EQ(status_of(run({"--fencing", "--fence-prefix", "f:"}, "printf %s $REDIS_LOCK_FENCE")),
+            0);
+  EXPECT_EQ(redis.string("GET", "f:" + name), out());
   EXPECT_EQ(status_of(run({"--fence-prefix", "f:"}, "exit 0")), 64) << "there is no --fencing";
   EXPECT_EQ(status_of(run({"--fencing", "--fence-prefix", "lock:f:"}, "exit 0")), 64);
   EXPECT_EQ(err(),
@@ -208,6 +214,20 @@ TEST_F(RunCommand, KeepsOthersOutUntilItsCommandHasEndedAfterARestart) {
   go();
   EXPECT_EQ(status_of(child), 75);
   EXPECT_FALSE(its.exists(key));
+}
+
+TEST_F(RunCommand, GetsAGreaterTokenAfterARestartWithoutData) {
+  RedisServer restarted;
+  std::uint64_t latest = std::numeric_limits<std::uint32_t>::max();
+  for (const auto* subcommand : {"run", "run", "once"}) {
+    const Words words{
+        subcommand, "--fencing", name, "--", "/bin/sh", "-c", "echo $REDIS_LOCK_FENCE"};
+    ASSERT_EQ(status_of(words, restarted.uri()), 0) << err();
+    const std::uint64_t token = std::stoull(out());
+    EXPECT_GT(token, std::exchange(latest, token));
+    restarted.restart();
+    ASSERT_EQ(Redis{restarted.uri()}.integer("DBSIZE"), 0);
+  }
 }
 
 TEST_F(RunCommand, RefusesInvalidUsesOfSlots) {

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <chrono>
 #include <exception>
+#include <mutex>
 #include <stdexcept>
 #include <thread>
 #include <utility>
@@ -171,28 +172,99 @@ std::vector<redis_lock::HeldLock> read_holders(const redis_lock::Client& client,
   return held ? std::vector{*held} : std::vector<redis_lock::HeldLock>{};
 }
 
-/// Reports for --verbose whom redis-lock waits for.
-class HolderLog {
+/// Reports for --verbose whom redis-lock waits for, and when Redis is unreachable.
+///
+/// Redis does not announce a new holder, and the wait retries an outage silently. So a thread polls
+/// Redis once a second. It has a Client of its own, so that the wait keeps its position, and still
+/// notices a restart by itself. A poll has the timeouts of the URI, because shorter ones would
+/// report a slow server as unreachable.
+class WaitLog {
  public:
-  HolderLog(const Target& target, const RunOptions& run)
-      : target_(target), run_(run), client_(impatient_client(target.endpoint)) {}
+  /// Starts the thread. Waits briefly for its first poll, so that even a short wait is reported.
+  WaitLog(const Target& target, const RunOptions& run)
+      : state_(std::make_shared<State>(target, run)) {
+    start_thread([state = state_] {
+      state->poll_until_stopped();
+      state->finished.request();
+    });
+    await_briefly(state_->has_polled);
+  }
+  WaitLog(const WaitLog&) = delete;
+  WaitLog& operator=(const WaitLog&) = delete;
+  /// Waits briefly for the thread, which would count against the job's limit on tasks.
+  ~WaitLog() {
+    state_->stop.request();
+    await_briefly(state_->finished);
+  }
 
-  /// Asks Redis for the holders, and prints them if they keep this process out and have changed.
-  void print_if_changed() try {
-    const auto holders = read_holders(client_, target_, run_);
-    if (holders.empty() || holders.size() < run_.slots) return;
-    std::string ids;
-    for (const auto& each : holders) ids += (ids.empty() ? "" : ", ") + printable(each.owner);
-    if (std::exchange(printed_ids_, ids) == ids) return;
-    log_line("waiting for \"" + printable(run_.lock_name()) + "\", which is held by " + ids);
-  } catch (const Error&) {  // the wait itself reports an outage
+  /// Ends the log, because Redis has replied to the wait itself. That reply can precede the first
+  /// poll after an outage, so this reports the end of the outage, if there was one.
+  void end_with_reply() {
+    const std::lock_guard guard{state_->mutex};
+    state_->stop.request();
+    state_->print_end_of_outage();
   }
 
  private:
-  const Target& target_;
-  const RunOptions& run_;
-  const redis_lock::Client client_;
-  std::string printed_ids_;
+  struct State {
+    State(Target polled, RunOptions options) : target(std::move(polled)), run(std::move(options)) {
+      target.endpoint.retry_for = milliseconds::zero();
+    }
+
+    /// The body of the thread. The log only explains the wait, so no failure here may end it.
+    void poll_until_stopped() try {
+      const redis_lock::Client client{target.endpoint};
+      while (!stop.requested()) {
+        poll(client);
+        has_polled.request();
+        stop.sleep_until(redis_lock::detail::Clock::now() + std::chrono::seconds{1});
+      }
+    } catch (const std::exception&) {  // out of memory
+    }
+
+    /// Asks Redis for the holders, and prints what has changed since the previous poll.
+    void poll(const redis_lock::Client& client) {
+      std::vector<redis_lock::HeldLock> holders;
+      std::optional<std::string> outage;
+      try {
+        holders = read_holders(client, target, run);
+      } catch (const Error& error) {  // any other error is a reply, so Redis is reachable
+        if (is_transient(error)) outage = error_text(error);
+      }
+      const std::lock_guard guard{mutex};
+      if (stop.requested()) return;
+      if (!outage) {
+        print_end_of_outage();
+        print_if_changed(holders);
+      } else if (!std::exchange(is_unreachable, true)) {
+        log_line("Redis is unreachable: " + printable(*outage));
+      }
+    }
+
+    /// Needs the mutex.
+    void print_end_of_outage() {
+      if (std::exchange(is_unreachable, false)) log_line("Redis is back");
+    }
+
+    /// Prints the holders if they keep this process out, and have changed.
+    void print_if_changed(const std::vector<redis_lock::HeldLock>& holders) {
+      if (holders.empty() || holders.size() < run.slots) return;
+      std::string ids;
+      for (const auto& each : holders) ids += (ids.empty() ? "" : ", ") + printable(each.owner);
+      if (std::exchange(printed_ids, ids) == ids) return;
+      log_line("waiting for \"" + printable(run.lock_name()) + "\", which is held by " + ids);
+    }
+
+    Target target;
+    const RunOptions run;
+    Cancellation stop;
+    Cancellation has_polled, finished;  // raised by the thread
+    std::mutex mutex;                   // guards all below, and is held while a line is printed
+    bool is_unreachable = false;        // whether an outage is printed, and its end is not
+    std::string printed_ids;
+  };
+
+  const std::shared_ptr<State> state_;
 };
 
 /// Returns the end of the message about a busy lock, with its holder if Redis names one quickly.
@@ -298,8 +370,8 @@ std::optional<ExitResult> acquire(const LockOrPermit& lockable, const Target& ta
   const bool tries_once = run.max_wait && run.max_wait->count() == 0;
   std::optional<Clock::time_point> deadline;
   if (run.max_wait && !tries_once) deadline = Clock::now() + *run.max_wait;
-  std::optional<HolderLog> holder_log;
-  if (run.verbose && !tries_once) holder_log.emplace(target, run).print_if_changed();
+  std::optional<WaitLog> log;
+  if (run.verbose && !tries_once) log.emplace(target, run);
   BackgroundWait wait{lockable, signals, tries_once, deadline};
   for (;;) {
     // The signals are read after the result, so that a pending signal wins over any result.
@@ -311,12 +383,11 @@ std::optional<ExitResult> acquire(const LockOrPermit& lockable, const Target& ta
       return ExitResult{0, *signal};
     }
     if (has_finished) break;
-    // Redis does not announce a new holder, so --verbose has to poll.
-    const auto poll_at = Clock::now() + std::chrono::seconds{1};
-    signals.wait(holder_log ? std::optional{poll_at} : std::nullopt);
-    if (holder_log && Clock::now() >= poll_at) holder_log->print_if_changed();
+    signals.wait(std::nullopt);
   }
-  if (wait.acquired()) return std::nullopt;
+  const bool is_acquired = wait.acquired();
+  if (log) log->end_with_reply();
+  if (is_acquired) return std::nullopt;
   return wait.found_marker() ? report_skip(*lockable.once, run) : report_conflict(target, run);
 }
 

@@ -52,7 +52,7 @@ __redis_lock_option $running -l single-child -d 'Pass signals to the command onl
 __redis_lock_option $running -l fencing -d 'Take a fencing token'
 __redis_lock_option $running -l fence-prefix -x -d 'Prefix of the key that counts the tokens'
 __redis_lock_option $running -l hide-url -d 'Remove REDIS_URL from the environment'
-__redis_lock_option $running -l verbose -d 'Report who holds the lock, and why the command is skipped'
+__redis_lock_option $running -l verbose -d 'Report who holds the lock, outages of Redis, and why the command is skipped'
 __redis_lock_option $running -a -- -d 'The command'
 __redis_lock_option run -l at-least -xa $durations -d 'Keep the lock for at least this time'
 __redis_lock_option run -l slots -x -d 'Number of commands that may run at the same time'

@@ -20,7 +20,7 @@ _redis-lock() {
     '--fencing[take a fencing token]'
     '--fence-prefix=[prefix of the key that counts the tokens]:prefix: '
     '--hide-url[remove REDIS_URL from the environment]'
-    '--verbose[report who holds the lock, and why the command is skipped]'
+    '--verbose[report who holds the lock, outages of Redis, and why the command is skipped]'
     "$name"
   )
   local -a printing=('--json[print JSON]' '--waiters[count the waiters]')
