@@ -10,6 +10,7 @@
 #include "integration/async.hpp"
 #include "restart.hpp"
 #include "support/cluster.hpp"
+#include "token_sources.hpp"
 
 namespace redis_lock_test {
 namespace {
@@ -718,6 +719,22 @@ TEST_F(OnCluster, StandInPrecedesAPollerAfterACrashOfTheMaster) {
   }
   fleet().member(master).kill();
   both.expect_poller_to_follow_the_unlock();
+}
+
+TEST_F(OnCluster, TokensIncreaseAfterAFailoverThatLosesTheirCounters) {
+  const auto master = fleet().owner_of(key);
+  LatestTokens tokens{uri, '{' + name + '}'};
+  fleet().replicate(master);
+  for (const auto replica : fleet().replicas_of(master)) {
+    auto& redis = fleet().member(replica).redis();
+    redis.say("CONFIG SET replica-read-only no");
+    redis.say("FLUSHALL");  // as if the counters had not been replicated
+    redis.say("CONFIG SET replica-read-only yes");
+  }
+  const auto promoted = fleet().next_promotion(master);
+  fleet().member(master).kill();
+  static_cast<void>(promoted->wait());
+  tokens.expect_greater_ones();
 }
 
 TEST_F(OnCluster, SlotThatMovesCausesNoPause) {

@@ -4,6 +4,7 @@
 #include "failover.hpp"
 #include "restart.hpp"
 #include "support/proxy.hpp"
+#include "token_sources.hpp"
 
 namespace redis_lock_test {
 namespace {
@@ -177,6 +178,17 @@ TEST_F(OnSentinels, StandInPrecedesAPollerAfterACrashOfTheMaster) {
   HolderAndPoller both{fleet().uri(patient), name};
   fleet().harm_master(Harm::kill);
   both.expect_poller_to_follow_the_unlock();
+}
+
+TEST_F(OnSentinels, TokensIncreaseAfterAFailoverThatLosesWrites) {
+  LatestTokens tokens{fleet().uri(patient), name};
+  fleet().replicate();
+  for (const auto replica : fleet().replicas()) fleet().member(replica).break_replication();
+  tokens.expect_greater_ones();
+  const auto switched = fleet().next_switch();
+  fleet().harm_master(Harm::kill);
+  static_cast<void>(switched->wait());
+  tokens.expect_greater_ones();
 }
 
 using MasterDemotedBySentinels = OnSentinels;
