@@ -63,10 +63,16 @@ struct Recipe {
   std::string other_rows{};
   /// A statement that adds work for a paused host, after another host has done all earlier work.
   std::string new_work{};
+  /// A command that creates the data which Redis has at the start, and still has after a failover.
+  std::string replicated_data{};
 };
 
 class Recipes : public ::testing::Test {
  protected:
+  Recipes() : Recipes({"--appendonly", "yes", "--appendfsync", "no"}) {}
+  explicit Recipes(const std::vector<std::string>& server_arguments)
+      : server_{any_transport, server_arguments} {}
+
   /// A program on a host of its own.
   struct Host : Program {
     bool is_first = false;
@@ -170,7 +176,7 @@ class Recipes : public ::testing::Test {
     return server_.uri("command_timeout=1m&namespace=" + key_namespace);
   }
 
-  RedisServer server_{any_transport, {"--appendonly", "yes", "--appendfsync", "no"}};
+  RedisServer server_;
   Redis redis_{server_.endpoint()};
   TestDatabase& database_ = test_database();
 
@@ -231,7 +237,7 @@ class Recipes : public ::testing::Test {
       Host first{{}, true}, second;
       (void)stops(first);
       // The promoted replica has nothing of the first host: neither its lock nor its token.
-      redis_.command("FLUSHALL");
+      restore_replicated_data();
       proxy_.drop_connections();
       overtake(second);
       finish(first);
@@ -297,9 +303,13 @@ class Recipes : public ::testing::Test {
   void await_last_commands() {
     expect_soon([&] { return proxy_.open() == 0 && redis_.info("connected_clients") == 1; });
   }
+  void restore_replicated_data() {
+    redis_.command("FLUSHALL");
+    if (!recipe_.replicated_data.empty()) redis_.say(recipe_.replicated_data);
+  }
   void begin() {
     await_last_commands();
-    redis_.command("FLUSHALL");
+    restore_replicated_data();
     std::filesystem::remove(output_file_);
     database_.clear();
     query(recipe_.schema);

@@ -58,8 +58,8 @@ inline Recipe fencing(const std::string& way) {
                     "INSERT INTO record SELECT new.last, new.balance - old.balance"
                     " WHERE new.balance <> old.balance"};
   recipe.other_rows = other_accounts + "SELECT * FROM transfer WHERE id = 8";
-  // The counter of another account has reached the token that the first host will get.
-  recipe.schema += "UPDATE account SET fence = 1 WHERE id = 9";
+  // Another account has the first token that the database counts.
+  recipe.schema += "UPDATE account SET fence = 1 WHERE id = 9;";
   recipe.new_work = "INSERT INTO transfer(owner, id, account, amount) VALUES (7, 3, 1, 1000)";
   return recipe;
 }

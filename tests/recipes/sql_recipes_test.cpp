@@ -29,10 +29,19 @@ TEST_F(SqlRecipes, BillingChargesBothOfTwoOverlappingNights) {
 }
 
 TEST_F(SqlRecipes, FencedLockBooksOnce) {
-  std::vector<std::string> guards{"fence"};
+  expect_no_damage_but_without({"fence"}, fencing("lock"));
+}
+
+// A counter that is ahead of the server's clock counts by one, so a failover can repeat a token.
+TEST_F(SqlRecipes, FencedLockBooksOnceIfTwoHoldersGetTheSameToken) {
+  auto recipe = fencing("lock");
+  recipe.replicated_data = "SET " + client().key("lock-fence:account:1") + " 1000000000000000";
+  // Another account has the token that the first host will get.
+  recipe.schema += "UPDATE account SET fence = 1000000000000001 WHERE id = 9;";
+  std::vector<std::string> guards;
   // MariaDB does not count an unchanged row, so it refuses a repeated token even with "<=".
   if (!is_mariadb(database_.address())) guards.emplace_back("strict_stamp");
-  expect_no_damage_but_without(guards, fencing("lock"));
+  expect_no_damage_but_without(guards, recipe);
 }
 
 TEST_F(SqlRecipes, FencedCallOnceBooksOnce) {
@@ -146,6 +155,61 @@ TEST_F(SqlRecipes, FencingStopsAtATransferThatItCannotCommit) {
   begin(recipe);
   EXPECT_THAT(error_of_a_run(), HasSubstr("cannot commit transfer 1"));
   EXPECT_EQ(query(balances + "SELECT id FROM transfer WHERE booked = 1"), "100;100;100;");
+}
+
+/// The fencing recipe on a Redis without an AOF, which returns from a crash with its last snapshot.
+class FencingAfterACrash : public Recipes {
+ protected:
+  FencingAfterACrash() : Recipes({"--appendonly", "no"}) {}
+
+  /// Runs the recipe once, and adds work for the next run. Returns the fencing counter's key.
+  std::string book_first_transfers(const std::string& way) {
+    const auto recipe = fencing(way);
+    begin(recipe);
+    EXPECT_TRUE(succeeds());
+    redis_.command("DEL", client().key("once:account:1"));  // the marker's period has elapsed
+    query(recipe.new_work);
+    return client().key(way == "once" ? "lock-fence:once:account:1" : "lock-fence:account:1");
+  }
+
+  /// Pauses a holder that has read the account and a transfer, and then lets Redis crash.
+  void crash_beside(Host& holder) {
+    constexpr int step_of_transaction = 4;
+    EXPECT_TRUE(stops_at_step(holder, step_of_transaction));
+    server_.restart();
+  }
+
+  /// Expects that the database accepts the first token after the crash, and then refuses `former`.
+  void expect_next_holder_to_replace(Host& former) {
+    EXPECT_TRUE(succeeds()) << output();
+    EXPECT_EQ(status_of(former), 1);
+    EXPECT_THAT(output(), HasSubstr("cannot update account 1"));
+    EXPECT_EQ(query(balances), "1110;100;100;");
+  }
+};
+
+TEST_F(FencingAfterACrash, AcceptsOnlyTheNextHolderIfRedisReturnsEmpty) {
+  for (const std::string way : {"lock", "once"}) {
+    SCOPED_TRACE(way);
+    const auto counter = book_first_transfers(way);
+    Host former;
+    crash_beside(former);
+    ASSERT_FALSE(redis_.exists(counter));
+    expect_next_holder_to_replace(former);
+  }
+}
+
+TEST_F(FencingAfterACrash, AcceptsOnlyTheNextHolderIfRedisLoadsAnOldSnapshot) {
+  for (const std::string way : {"lock", "once"}) {
+    SCOPED_TRACE(way);
+    const auto counter = book_first_transfers(way);
+    const auto saved = redis_.string("GET", counter).value();
+    redis_.command("SAVE");
+    Host former;
+    crash_beside(former);
+    ASSERT_EQ(redis_.string("GET", counter), saved);
+    expect_next_holder_to_replace(former);
+  }
 }
 
 /// A statement that makes a recipe fail, and a part of the expected error.
