@@ -135,22 +135,23 @@ void take_whole_terms(Service& service, const Overloaded& overloaded) {
   lead_with<std::uint64_t, const std::uint64_t&, std::int64_t, long long, double, StrongTerm,
             std::any, std::optional<std::uint64_t>>();
   // The bodies compile only with the real type of a term.
-  Leader{client, "n",
-         [](auto, auto term) { static_assert(std::same_as<decltype(term), std::uint64_t>); }};
-  Leader{client, "n", [](auto&&... arguments) {
-           return std::tuple<std::stop_token, std::uint64_t>{arguments...};
-         }};
-  Leader{client, "n", [](const auto&, std::int64_t) mutable noexcept {}};
-  Leader{client, "n", std::ref(overloaded)};
-  Leader{client, "n", std::bind_front(&Service::lead, &service)};
+  const Leader generic{client, "n", [](auto, auto term) {
+                         static_assert(std::same_as<decltype(term), std::uint64_t>);
+                       }};
+  const Leader variadic{client, "n", [](auto&&... arguments) {
+                          return std::tuple<std::stop_token, std::uint64_t>{arguments...};
+                        }};
+  const Leader signed_term{client, "n", [](const auto&, std::int64_t) mutable noexcept {}};
+  const Leader by_reference{client, "n", std::ref(overloaded)};
+  const Leader bound{client, "n", std::bind_front(&Service::lead, &service)};
 }
 
 void construct_in_every_way(const std::string& name) {
   const auto lead = [](const std::stop_token&, std::uint64_t) { return true; };
-  Leader{client, name, nullptr};
-  Leader{client, name, {}};
-  Leader{client, name, {lead}};
-  Leader{"redis://host", {name.data(), name.size()}, lead, {}, nullptr};
-  Leader{{"redis://host"}, "n", lead, {.id = "a"}, [](const std::string&) {}};
-  Leader{client, name, std::function{lead}, {}, {}};
+  const Leader null{client, name, nullptr};
+  const Leader empty{client, name, {}};
+  const Leader in_braces{client, name, {lead}};
+  const Leader from_text{"redis://host", {name.data(), name.size()}, lead, {}, nullptr};
+  const Leader with_options{{"redis://host"}, "n", lead, {.id = "a"}, [](const std::string&) {}};
+  const Leader from_function{client, name, std::function{lead}, {}, {}};
 }
