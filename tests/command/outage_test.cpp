@@ -122,6 +122,24 @@ TEST_F(WaitInOutage, IsNotReportedForASlowServerOrAClosedIdleConnection) {
   EXPECT_FALSE(err().contains("Redis")) << err();
 }
 
+// The pause begins when the server first accepts a write, and so ends after the limit.
+TEST_F(WaitInOutage, GetsTheLockAfterAPauseThatOutlastsItsLimit) {
+  for (const auto& words : each_kind_of_wait({"--wait", "900ms"})) {
+    SCOPED_TRACE(::testing::PrintToString(words));
+    std::atomic<bool> is_loading{true};
+    Proxy proxy{server.endpoint()};
+    proxy.intercept([&](const Command& command) {
+      const bool is_attempt = command.front() == "SET" || command.front() == "EVALSHA";
+      return is_attempt && is_loading.exchange(false)
+                 ? Treatment{.own_reply = "-LOADING the data set\r\n"}
+                 : Treatment{};
+    });
+    const Stopwatch watch;
+    EXPECT_EQ(status_of(words, proxy.uri()), 3) << err();
+    EXPECT_GE(watch.elapsed(), 1s);
+  }
+}
+
 TEST_F(WaitInOutage, IsSilentWithoutVerbose) {
   hold_each_kind(Redis{failing.uri()});
   auto child = start(run({}, "true"), failing.uri());

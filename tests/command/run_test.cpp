@@ -214,6 +214,8 @@ TEST_F(RunCommand, KeepsOthersOutUntilItsCommandHasEndedAfterARestart) {
   go();
   EXPECT_EQ(status_of(child), 75);
   EXPECT_FALSE(its.exists(key));
+  EXPECT_THAT(err(),
+              HasSubstr("the reason: its key is gone (Redis has restarted or failed over)\n"));
 }
 
 TEST_F(RunCommand, GetsAGreaterTokenAfterARestartWithoutData) {
