@@ -4,6 +4,8 @@
 #include <future>
 
 #include <redis_lock/async.hpp>
+#include <redis_lock/detail/protocol/scripts.hpp>
+#include <redis_lock/detail/protocol/timing.hpp>
 
 #include "role_fault.hpp"
 #include "support/least_rights.hpp"
@@ -25,6 +27,19 @@ class RoleStandIn : public ::testing::TestWithParam<Role> {
     return GetParam() == Role::permit ? rights::semaphores : rights::shared_locks;
   }
 
+  /// Expects that a rival enters only after `holder` has unlocked, and that Redis has refused
+  /// nothing.
+  void expect_rival_to_follow(LockActor& holder) {
+    LockActor rival{rival_role, Client{uri}, "job", {}};
+    EXPECT_FALSE(rival.try_once());
+    auto has_entered = rival.start_try_for(1min);
+    ASSERT_TRUE(eventually([&] { return redis.info("blocked_clients") == 1; }));
+    EXPECT_FALSE(holder.owns());
+    EXPECT_EQ(holder.release(), errc::lease_lost);
+    EXPECT_TRUE(has_entered.wait_for(soon) == std::future_status::ready && has_entered.get());
+    EXPECT_THAT(redis.command("ACL", "LOG").elements, IsEmpty());
+  }
+
   RedisServer server{any_transport, with_user(documented_rights())};
   Redis redis{server.without_tls()};
   const std::string uri = server.uri_as("user:least", "command_timeout=1m");
@@ -38,14 +53,21 @@ TEST_P(RoleStandIn, KeepsOthersOutUntilTheHolderUnlocks) {
   holder.acquire();
   server.restart();
   ASSERT_TRUE(eventually([&] { return redis.integer("DBSIZE") == 1; }));
-  LockActor rival{rival_role, Client{uri}, "job", {}};
-  EXPECT_FALSE(rival.try_once());
-  auto has_entered = rival.start_try_for(1min);
-  ASSERT_TRUE(eventually([&] { return redis.info("blocked_clients") == 1; }));
-  EXPECT_FALSE(holder.owns());
-  EXPECT_EQ(holder.release(), errc::lease_lost);
-  EXPECT_TRUE(has_entered.wait_for(soon) == std::future_status::ready && has_entered.get());
-  EXPECT_THAT(redis.command("ACL", "LOG").elements, IsEmpty());
+  expect_rival_to_follow(holder);
+}
+
+TEST_P(RoleStandIn, KeepsOthersOutAfterTheIdFromASnapshotWouldHaveExpired) {
+  constexpr auto earlier_lease = 4s;
+  LockActor earlier{GetParam(), Client{uri}, "job", leased_for(earlier_lease)};
+  earlier.acquire();
+  const Stopwatch since_grant;
+  redis.say("SAVE");
+  (void)earlier.release();
+  LockActor holder{GetParam(), Client{uri}, "job", renewed_for(1h)};
+  holder.acquire();
+  server.restart();
+  std::this_thread::sleep_for(earlier_lease + 100ms - since_grant.elapsed());
+  expect_rival_to_follow(holder);
 }
 
 class StandInOfALock : public OnOwnServer {
@@ -69,6 +91,20 @@ class StandInOfALock : public OnOwnServer {
     });
     server.restart();
     return eventually([&] { return proxy.holds(); });
+  }
+  /// Restarts the server, which has the id "earlier" in the key when the proxy's clients reach it.
+  void restart_with_earlier_id(milliseconds lease) {
+    proxy.refuse_connections();
+    server.restart();
+    redis.command("SET", key, "earlier", "PX", std::to_string(lease.count()));
+    proxy.refuse_connections(false);
+  }
+  /// Waits until a stand-in has stopped trying to take the key, and renews the id "earlier".
+  [[nodiscard]] bool renews_earlier_id() {
+    const auto is_renewal = [](const Command& command) {
+      return command.back() == "renew" && std::ranges::contains(command, "earlier");
+    };
+    return eventually([&] { return std::ranges::any_of(proxy.commands(), is_renewal); });
   }
   [[nodiscard]] milliseconds lease_left() { return milliseconds{redis.integer("PTTL", key)}; }
   /// Expects that the key does not return, for several of the Client's checks.
@@ -98,7 +134,7 @@ TEST_F(StandInOfALock, GivesItsHolderNoRightsAndIsNotReported) {
   ASSERT_TRUE(restart());
   EXPECT_NE(lock.owner(), lock.id());
   EXPECT_THAT(lease_left(), Le(redis_lock::detail::timing::claim));
-  EXPECT_TRUE(eventually([&] { return redis.calls_of("pexpire") > 0; })) << "it is renewed";
+  EXPECT_TRUE(eventually([&] { return redis.calls_of("pexpire") > 1; })) << "it is renewed";
   EXPECT_EQ(lock.loss_reason(), redis_lock::LossReason::gone);
   EXPECT_EQ(error_of([&] { lock.guarded_set("data", "late"); }), errc::lease_lost);
   EXPECT_EQ(error_of([&] { lock.extend(); }), errc::lease_lost);
@@ -173,10 +209,89 @@ TEST_F(StandInOfALock, DoesNotReplaceAHolderThatComesAfterTheCheck) {
   redis.command("SET", key, "newcomer");
   redis.reset_stats();
   proxy.deliver_held();
-  ASSERT_TRUE(eventually([&] { return redis.calls_of("set") == 1; }));
+  ASSERT_TRUE(eventually([&] { return redis.calls_of("pttl") > 1; }));
   lock.unlock();
   EXPECT_EQ(redis.string("GET", key), "newcomer");
   EXPECT_EQ(redis.integer("PTTL", key), -1);
+}
+
+TEST_F(StandInOfALock, ProlongsAnotherIdToAClaimUntilOneResetFreesIt) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet()};
+  lock.lock();
+  ASSERT_TRUE(restart_and_delay_stand_in());
+  redis.command("SET", key, "earlier", "PX", 2000);
+  proxy.intercept([](const Command&) { return Treatment{}; });
+  proxy.deliver_held();
+  EXPECT_TRUE(eventually([&] { return lease_left() > 2s; }, 900ms));
+  ASSERT_TRUE(renews_earlier_id());
+  EXPECT_EQ(redis.string("GET", key), "earlier");
+  EXPECT_THAT(lease_left(), Le(redis_lock::detail::timing::claim));
+  EXPECT_TRUE((Lock{server.uri(patient), name}.reset()));
+  hang_up();
+  expect_no_key();
+}
+
+TEST_F(StandInOfALock, NeitherShortensNorReleasesAnotherId) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet()};
+  lock.lock();
+  restart_with_earlier_id(1h);
+  ASSERT_TRUE(renews_earlier_id());
+  EXPECT_EQ(lock.loss_reason(), redis_lock::LossReason::taken);
+  lock.unlock();
+  EXPECT_EQ(redis.string("GET", key), "earlier");
+  EXPECT_THAT(lease_left(), Gt(50min));
+}
+
+// After a reset, a queued waiter takes the key before the stand-in can see it free.
+TEST_F(StandInOfALock, DoesNotProlongTheSuccessorOfAnotherId) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet()};
+  lock.lock();
+  restart_with_earlier_id(1h);
+  ASSERT_TRUE(renews_earlier_id());
+  redis.command("SET", key, "successor", "PX", 2500);
+  EXPECT_TRUE(servers.comes_free());
+}
+
+TEST_F(StandInOfALock, TakesTheKeyOnceAGrantIsUndone) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet()};
+  lock.lock();
+  // The proxy holds back the request that follows the first refusal.
+  proxy.intercept([count = 0](const Command& command) mutable -> Treatment {
+    const bool sets_key =
+        command.size() > 1 && command[1] == redis_lock::detail::stand_in_script.digest;
+    return {.is_held = sets_key && ++count == 2};
+  });
+  restart_with_earlier_id(1h);
+  ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
+  redis.command("DEL", key);
+  proxy.deliver_held();
+  ASSERT_TRUE(gets_key());
+  lock.unlock();
+  EXPECT_FALSE(redis.exists(key));
+}
+
+TEST_F(StandInOfALock, IsAcceptedByAServerThatIsOutOfMemory) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet()};
+  lock.lock();
+  proxy.refuse_connections();
+  server.restart();
+  redis.say("CONFIG SET maxmemory 1");
+  proxy.refuse_connections(false);
+  EXPECT_TRUE(gets_key());
+}
+
+TEST_F(StandInOfALock, DoesNotRelyOnAnotherIdAtAServerThatRefusesWrites) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet()};
+  lock.lock();
+  ASSERT_TRUE(restart_and_delay_stand_in());
+  redis.command("SET", key, "stale", "PX", 60'000);
+  redis.say("CONFIG SET min-replicas-to-write 1");
+  proxy.intercept([](const Command&) { return Treatment{}; });
+  proxy.deliver_held();
+  std::this_thread::sleep_for(2 * redis_lock::detail::timing::restart_pause);
+  redis.say("CONFIG SET min-replicas-to-write 0");
+  redis.command("DEL", key);
+  EXPECT_TRUE(gets_key());
 }
 
 TEST_F(StandInOfALock, IsNotOvertakenByItsRelease) {
@@ -293,7 +408,7 @@ TEST_F(StandInOfALock, CostsOneRoundTripForEach64Locks) {
   proxy.refuse_connections(false);
   ASSERT_TRUE(eventually([&] { return redis.integer("DBSIZE") == 640; }));
   EXPECT_THAT(proxy.round_trips() - before, AllOf(Gt(10), Le(16)));
-  EXPECT_FALSE(eventually([&] { return redis.calls_of("pexpire") > 0; }, 1s)) << "a second check";
+  EXPECT_FALSE(eventually([&] { return redis.calls_of("pexpire") > 640; }, 1s)) << "a second check";
   proxy.delay_replies(0ms);
 }
 
