@@ -28,7 +28,7 @@ class RestartPauses : public ::testing::Test {
     const auto info = string("# Server\r\nrun_id:" + run_id +
                              "\r\nuptime_in_seconds:" + std::to_string(uptime) + "\r\n");
     latest = pause.on_server_info(address, info, now, now);
-    return pause.time_to_pause(latest, now);
+    return std::chrono::ceil<milliseconds>(pause.pause_end(latest, now).value_or(now) - now);
   }
 
   const Address here{"here", 1}, there{"there", 1};
@@ -43,7 +43,7 @@ TEST_F(RestartPauses, LastOneSecondAtANewProcessOfAKnownAddress) {
   EXPECT_EQ(meet(here, "b", 5000), 1s);
   now += 399ms;
   EXPECT_EQ(meet(here, "b"), 600ms);
-  EXPECT_EQ(pause.time_to_pause(latest, now + 600ms), 0ms);
+  EXPECT_FALSE(pause.pause_end(latest, now + 600ms));
 }
 
 TEST_F(RestartPauses, SpareAProcessThatWasSeenBefore) {
