@@ -3,6 +3,7 @@
 #include <ctime>
 #include <future>
 #include <stop_token>
+#include <utility>
 
 #include <redis_lock/async.hpp>
 
@@ -22,6 +23,16 @@ class PauseAfterRestart : public OnOwnServer {
   /// Waits until the server has accepted the write of a restart check, which begins the pause.
   [[nodiscard]] bool is_pausing() {
     return eventually([&] { return redis.calls_of("pexpire") > 0; });
+  }
+  /// Returns the reply to `INFO server` of a server that has run for a day, or else nothing.
+  [[nodiscard]] static Treatment as_old_server(const Command& command) {
+    if (command != Command{"INFO", "server"}) return {};
+    return {.own_reply = bulk("# Server\r\nrun_id:old\r\nuptime_in_seconds:86400\r\n")};
+  }
+  /// Expects that `caller` gets its free lock, but only after the pause.
+  static void expect_pause(Lock& caller) {
+    EXPECT_GE(time_of([&] { EXPECT_TRUE(caller.try_lock()); }), pause);
+    caller.unlock();
   }
   [[nodiscard]] int count_of(const Command& command) const {
     return static_cast<int>(std::ranges::count(proxy.commands(), command));
@@ -134,6 +145,46 @@ TEST_F(PauseAfterRestart, OfANewClientFollowsAnOutage) {
   const Stopwatch watch;
   EXPECT_TRUE(newcomer.try_lock());
   EXPECT_GE(watch.elapsed(), pause);
+}
+
+TEST_F(PauseAfterRestart, OfANewClientFollowsLoadingWhateverTheUptime) {
+  proxy.intercept([](const Command& command) -> Treatment {
+    return command.front() == "SET" ? Treatment{.own_reply = "-LOADING a snapshot\r\n"}
+                                    : as_old_server(command);
+  });
+  Lock newcomer{proxy.uri("retry_for=0&command_timeout=1m"), name};
+  EXPECT_THROW((void)newcomer.try_lock(), Error);
+  proxy.intercept(as_old_server);
+  expect_pause(newcomer);
+}
+
+TEST_F(PauseAfterRestart, OfANewClientFollowsAProxyThatHangsUpOnlyIfTheServerIsYoung) {
+  const auto meet_hang_up = [&](Lock& newcomer) {
+    proxy.refuse_connections();
+    EXPECT_THROW((void)newcomer.try_lock(), Error);
+    proxy.refuse_connections(false);
+  };
+  const auto uri = proxy.uri("retry_for=0&command_timeout=1m");
+  Lock at_young_server{uri, name};
+  meet_hang_up(at_young_server);
+  server.restart();
+  expect_pause(at_young_server);
+
+  proxy.intercept(as_old_server);
+  expect_no_pause([&] {
+    Lock at_old_server{uri, name};
+    meet_hang_up(at_old_server);
+    return time_of([&] { EXPECT_TRUE(at_old_server.try_lock()); });
+  });
+}
+
+TEST_F(PauseAfterRestart, FollowsEachFailoverBehindOneAddress) {
+  const RedisServer other;
+  for (const auto* const next : {&other, &std::as_const(server), &other}) {
+    proxy.lead_to(next->endpoint());
+    proxy.drop_connections();
+    expect_pause(lock);
+  }
 }
 
 TEST_F(PauseAfterRestart, DoesNotFollowAConnectionLimit) {

@@ -26,6 +26,13 @@ TEST(Timeout, ConvertsToTheSystemTypeAndIsCappedAtADay) {
   EXPECT_EQ(system::to_milliseconds(system::to_timeout(milliseconds::max())), 24h);
 }
 
+TEST(RefusedConnect, ShowsThatTheServerIsUnavailableEvenOnACluster) {
+  const auto refusal = failure_of_socket(system::connection_refused);
+  EXPECT_EQ(refusal.kind(), Failure::Kind::unavailable);
+  EXPECT_EQ(refusal.transient_kind(), Failure::Kind::unavailable);
+  EXPECT_EQ(failure_of_socket(system::timed_out).kind(), Failure::Kind::transient);
+}
+
 #ifdef __linux__
 TEST(TcpKeepAlive, ClosesASilentConnectionAfterHalfAMinute) {
   auto& sockets = system::OpenSockets::of_this_copy();

@@ -15,6 +15,7 @@ namespace {
 
 using namespace std::chrono_literals;
 using redis_lock::Address;
+using redis_lock::detail::Failure;
 using redis_lock::detail::RestartPause;
 using redis_lock::detail::RunId;
 using redis_lock::detail::Time;
@@ -29,6 +30,11 @@ class RestartPauses : public ::testing::Test {
                              "\r\nuptime_in_seconds:" + std::to_string(uptime) + "\r\n");
     latest = pause.on_server_info(address, info, now, now);
     return std::chrono::ceil<milliseconds>(pause.pause_end(latest, now).value_or(now) - now);
+  }
+
+  /// Lets an attempt to connect fail `now`.
+  void fail(Failure::Kind kind = Failure::Kind::transient) {
+    pause.on_failure({redis_lock::errc::connection_failed, "failed", kind}, false, now);
   }
 
   const Address here{"here", 1}, there{"there", 1};
@@ -49,34 +55,68 @@ TEST_F(RestartPauses, LastOneSecondAtANewProcessOfAKnownAddress) {
 TEST_F(RestartPauses, SpareAProcessThatWasSeenBefore) {
   meet(here, "a");
   meet(here, "b");
-  pause.on_outage(now);
+  EXPECT_EQ(meet(here, "a"), 0ms);
+  now += 1ms;
+  fail();
   EXPECT_EQ(meet(here, "a"), 0ms);
   EXPECT_EQ(meet(there, "a"), 0ms);
+}
+
+TEST_F(RestartPauses, RecurIfAKnownProcessReplacesAnotherAfterABrokenConnection) {
+  meet(here, "a");
+  for (const auto* const process : {"b", "a", "b"}) {
+    broken_at = now += 1min;
+    EXPECT_EQ(meet(here, process, 5000), 1s);
+  }
 }
 
 TEST_F(RestartPauses, NeedARecentOutageAtANewAddress) {
   meet(here, "a");
   broken_at = now;
   EXPECT_EQ(meet(there, "b"), 0ms);
-  pause.on_outage(now);
+  fail();
   EXPECT_EQ(meet({"third", 1}, "c", 5000), 1s);
   now += 30s;
   EXPECT_EQ(meet({"fourth", 1}, "d"), 0ms);
 }
 
 TEST_F(RestartPauses, OfANewClientFollowAnOutageOfAYoungServer) {
-  pause.on_outage(now);
+  fail();
+  EXPECT_EQ(meet(here, "a", 9), 1s);
+}
+
+TEST_F(RestartPauses, OfANewClientFollowAHungUpHandshakeOfAYoungServer) {
+  fail(Failure::Kind::hang_up);
   EXPECT_EQ(meet(here, "a", 9), 1s);
 }
 
 TEST_F(RestartPauses, OfANewClientSpareAnOldServer) {
-  pause.on_outage(now);
+  fail();
+  fail(Failure::Kind::hang_up);
   EXPECT_EQ(meet(here, "a", 10), 0ms);
+}
+
+TEST_F(RestartPauses, OfANewClientFollowARefusalWhateverTheUptime) {
+  fail(Failure::Kind::unavailable);
+  EXPECT_EQ(meet(here, "a", 5000), 1s);
+}
+
+TEST_F(RestartPauses, OfANewClientDoNotFollowAnOldRefusal) {
+  fail(Failure::Kind::unavailable);
+  now += 30s;
+  EXPECT_EQ(meet(here, "a"), 0ms);
+}
+
+TEST_F(RestartPauses, DoNotFollowAFailureThatShowsNoOutage) {
+  using Kind = Failure::Kind;
+  for (const auto kind : {Kind::final, Kind::connection_limit, Kind::local_delay}) fail(kind);
+  pause.on_failure({redis_lock::errc::connection_failed, "closed", Kind::transient}, true, now);
+  EXPECT_EQ(meet(here, "a"), 0ms);
 }
 
 TEST_F(RestartPauses, AreOffWithoutARunId) {
   meet(here, "a");
-  pause.on_outage(now);
+  fail();
   EXPECT_EQ(meet(here, ""), 0ms);
   EXPECT_EQ(latest, redis_lock::detail::no_run_id);
   broken_at = now + 1ms;
@@ -91,7 +131,8 @@ TEST_F(RestartPauses, NeedARoundTripOnlyAfterAFailureOrDuringAPause) {
   EXPECT_TRUE(pause.needs_run_id_first(here, now));
   meet(here, "a");
   EXPECT_FALSE(pause.needs_run_id_first(here, now));
-  pause.on_outage(now += 1ms);
+  now += 1ms;
+  fail();
   EXPECT_TRUE(pause.needs_run_id_first(here, now));
   meet(here, "b");
   EXPECT_TRUE(pause.needs_run_id_first(here, now + 999ms));
