@@ -34,7 +34,7 @@ TEST(RefusedConnect, ShowsThatTheServerIsUnavailableEvenOnACluster) {
 }
 
 #ifdef __linux__
-TEST(TcpKeepAlive, ClosesASilentConnectionAfterHalfAMinute) {
+TEST(TcpKeepAlive, ProbesEachSecondAndClosesASilentConnectionAfterHalfAMinute) {
   auto& sockets = system::OpenSockets::of_this_copy();
   const auto context = context_of(sockets.open(AF_INET), sockets, redis_lock::Endpoint{});
   const auto option = [&](int level, int name) {
@@ -44,9 +44,9 @@ TEST(TcpKeepAlive, ClosesASilentConnectionAfterHalfAMinute) {
     return value;
   };
   EXPECT_EQ(option(SOL_SOCKET, SO_KEEPALIVE), 1);
-  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPIDLE), 15);
-  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPINTVL), 5);
-  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPCNT), 3);
+  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPIDLE), 1);
+  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPINTVL), 1);
+  EXPECT_EQ(option(IPPROTO_TCP, TCP_KEEPCNT), 29);
 }
 #endif
 
