@@ -43,7 +43,7 @@ class PauseAfterRestart : public OnOwnServer {
   Lock lock{client, name};
 };
 
-TEST_F(PauseAfterRestart, PrecedesTheOneAttemptOfEachKindOfCall) {
+TEST_F(PauseAfterRestart, PrecedesTheFirstAttemptOfEachKindOfCall) {
   const std::vector<std::function<bool()>> calls{
       [&] { return lock.try_lock(); }, [&] { return lock.try_lock_for(600ms); },
       [&] {
@@ -63,6 +63,49 @@ TEST_F(PauseAfterRestart, PrecedesTheOneAttemptOfEachKindOfCall) {
     lock.unlock();
     ASSERT_TRUE(servers.comes_free());
   }
+}
+
+TEST_F(PauseAfterRestart, LeavesEachKindOfTimedCallItsTime) {
+  constexpr auto limit = 900ms;
+  const std::vector<std::function<bool()>> calls{
+      [&] { return lock.try_lock_for(limit); },
+      [&] { return lock.try_lock_until(std::chrono::system_clock::now() + limit); },
+      [&] { return lock.try_lock_for(limit, std::stop_source{}.get_token()); },
+      [&] { return redis_lock::MultiLock{client, {"free", name}}.try_lock_for(limit); },
+      [&] { return SharedLock{client, name}.try_lock_shared_for(limit); },
+      [&] {
+        return redis_lock::try_call_once_for(
+                   client, name, 1h, [] {}, limit) != redis_lock::OnceResult::busy;
+      },
+      [&] {
+        std::promise<bool> result;
+        redis_lock::async_lock_for(lock, limit, [&](const Error* error, const auto& guard) {
+          result.set_value(error != nullptr || guard.owns_lock());
+        });
+        return result.get_future().get();
+      }};
+  for (const auto& each : {key, "lock:once:" + name, "shared-lock:" + name})
+    redis.command("SET", each, "other", "PX", 3'600'000);
+  redis.say("SAVE");
+  for (const auto& call : calls) {
+    server.restart();
+    EXPECT_GE(time_of([&] { EXPECT_FALSE(call()); }), limit + pause - 1ms);
+  }
+}
+
+TEST_F(PauseAfterRestart, LetsATimedCallRetryAndAwaitRepliesAfterItsLimit) {
+  server.restart();
+  auto is_granted = std::async(std::launch::async, [&] { return lock.try_lock_for(pause); });
+  proxy.inject("SET", Fault::lose_request, 2);
+  EXPECT_TRUE(is_granted.get());
+  EXPECT_EQ(proxy.faults_left(), 0U);
+  lock.unlock();
+
+  server.restart();
+  const auto attempts = proxy.seen("SET");
+  proxy.delay_requests("SET", 400ms);
+  EXPECT_TRUE(lock.try_lock_for(pause));
+  EXPECT_EQ(proxy.seen("SET") - attempts, 1);
 }
 
 TEST_F(PauseAfterRestart, UndoesTheGrantOfAnAttemptThatShowsTheRestart) {

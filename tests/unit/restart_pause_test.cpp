@@ -1,7 +1,9 @@
 // When the acquisitions of a Client pause at a new server process.
 
+#include <algorithm>
 #include <chrono>
 #include <string>
+#include <utility>
 
 #include <gtest/gtest.h>
 
@@ -15,6 +17,7 @@ namespace {
 
 using namespace std::chrono_literals;
 using redis_lock::Address;
+using redis_lock::detail::Deadline;
 using redis_lock::detail::Failure;
 using redis_lock::detail::RestartPause;
 using redis_lock::detail::RunId;
@@ -137,6 +140,43 @@ TEST_F(RestartPauses, NeedARoundTripOnlyAfterAFailureOrDuringAPause) {
   meet(here, "b");
   EXPECT_TRUE(pause.needs_run_id_first(here, now + 999ms));
   EXPECT_FALSE(pause.needs_run_id_first(here, now + 1s));
+}
+
+TEST_F(RestartPauses, LeaveACallWhatItHadLeftButNoMoreThanTheirOwnLength) {
+  for (const auto& [limit, expected] : {std::pair{0ms, 0ms},
+                                        {300ms, 1300ms},
+                                        {1000ms, 2000ms},
+                                        {1500ms, 2000ms},
+                                        {4000ms, 4000ms}}) {
+    const Deadline of_call{now + limit};
+    const auto of_retries = of_call.linked_copy();
+    const auto of_one_lock = of_call.linked_copy(now + 100ms);
+    of_one_lock.allow_for_pause(now, now + 1s);
+    EXPECT_EQ(of_call.at(), now + expected);
+    EXPECT_EQ(of_retries.at(), now + expected);
+    EXPECT_EQ(of_one_lock.at(), now + std::min(limit, 100ms));
+  }
+}
+
+TEST_F(RestartPauses, PostponeADeadlineOnceEach) {
+  const redis_lock::detail::Keys keys{"lock:job", "lock-signal:job"};
+  redis_lock::detail::Commands commands;
+  meet(here, "a");
+  meet(here, "b");
+  const auto limit = now + 100ms;
+  const Deadline deadline{limit};
+  redis_lock::detail::Acquisition call{commands, keys, "id", 30s, "1000", deadline.linked_copy(),
+                                       now};
+  call.set_restart_pause(pause);
+  const auto connect = [&] { (void)call.begin(now, {.run_id = latest}, false, &here); };
+  connect();
+  now += 10ms;
+  connect();
+  EXPECT_EQ(deadline.at(), limit + 1s);
+  now += 1s;
+  meet(here, "c");
+  connect();
+  EXPECT_EQ(deadline.at(), limit + 2s);
 }
 
 // A waiter that slept instead could miss the signal of an erased holder.
