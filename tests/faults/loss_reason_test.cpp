@@ -1,5 +1,8 @@
 // When and why a name was lost, and the renewals that failed before, for each way to hold it.
 
+#include <array>
+#include <functional>
+
 #include "role_fault.hpp"
 
 namespace redis_lock_test {
@@ -253,6 +256,63 @@ TEST_F(EndOfOwnership, MatchesExpiresAt) {
     std::error_code error;
     lock.unlock(error);
   }
+}
+
+/// A way in which a holder learns of its loss from Redis. Throws the error.
+using WayToLearn = void (*)(Lock&);
+
+class AdviceOnALoss : public OnOwnServer {
+ protected:
+  static constexpr auto advice = " (Redis has restarted or failed over)";
+  static constexpr std::array<WayToLearn, 3> calls_of_a_holder{
+      [](Lock& lock) { lock.extend(); }, [](Lock& lock) { lock.guarded_set("data", "late"); },
+      [](Lock& lock) { lock.unlock(); }};
+
+  /// Returns the texts of the errors of a holder whose key `lose()` removes, and who then makes
+  /// `call`. No thread watches the lock.
+  [[nodiscard]] std::string errors_after(const std::function<void()>& lose, WayToLearn call) {
+    RecordedErrors errors;
+    Lock lock{server.uri("retry_for=1m&command_timeout=1m"), name,
+              with(&Options::on_error, errors.on_error(), leased_for(1h))};
+    lock.lock();
+    lose();
+    EXPECT_FALSE(lock.owner());  // replaces the connection, so that no release is sent twice
+    try {
+      call(lock);
+    } catch (const Error& error) {
+      return error.what();
+    }
+    return errors.text();
+  }
+};
+
+TEST_F(AdviceOnALoss, NamesARestartToEachCall) {
+  for (const auto call : calls_of_a_holder) {
+    EXPECT_THAT(errors_after([&] { server.restart(); }, call),
+                HasSubstr(std::string{"it was lost before: its key is gone"} + advice));
+  }
+}
+
+TEST_F(AdviceOnALoss, NamesNoRestartAfterAResetAndAHangUp) {
+  const auto reset = [&] {
+    redis.command("DEL", key);
+    servers.kill_connections();
+  };
+  for (const auto call : calls_of_a_holder)
+    EXPECT_THAT(errors_after(reset, call), HasSubstr("its key is gone: "));
+}
+
+TEST_F(AdviceOnALoss, NamesARestartThatACheckHasFound) {
+  Troubles troubles;
+  auto options = renewed_for(1h);
+  troubles.record(options);
+  redis.command("SET", key, "earlier");
+  redis.say("SAVE");
+  redis.command("DEL", key);
+  Lock lock{server.uri(), name, options};
+  lock.lock();
+  server.restart();
+  EXPECT_EQ(troubles.loss().message, std::string{"its key has another holder"} + advice);
 }
 
 }  // namespace
