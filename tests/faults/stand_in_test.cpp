@@ -1,7 +1,10 @@
 // A server restarts without its data, and the holder's Client sets a stand-in.
 
+#include <algorithm>
 #include <deque>
+#include <functional>
 #include <future>
+#include <thread>
 
 #include <redis_lock/async.hpp>
 #include <redis_lock/detail/protocol/scripts.hpp>
@@ -77,6 +80,9 @@ class StandInOfALock : public OnOwnServer {
   }
   [[nodiscard]] bool gets_key() {
     return eventually([&] { return redis.exists(key); });
+  }
+  [[nodiscard]] static bool sets_stand_in(const Command& command) {
+    return command.size() > 1 && command[1] == redis_lock::detail::stand_in_script.digest;
   }
   /// Restarts the server, and waits for the stand-in.
   [[nodiscard]] bool restart() {
@@ -167,10 +173,16 @@ TEST_F(StandInOfALock, EndsForAllLocksOfAMultiLockThatKnows) {
     const std::vector names{"a" + std::to_string(i), "b" + std::to_string(i)};
     all.emplace_back(client, names, quiet(renewed_for(renewable_lease))).lock();
   }
-  server.restart();
-  ASSERT_TRUE(eventually([&] { return redis.integer("DBSIZE") == 8; }));
-  for (std::size_t i = 0; i < all.size(); ++i) ways_to_learn[i](all[i]);
-  EXPECT_TRUE(eventually([&] { return redis.integer("DBSIZE") == 0; }));
+  for (const bool is_reused : {false, true}) {
+    if (is_reused) {
+      for (auto& each : all) each.unlock();
+      for (auto& each : all) each.lock();
+    }
+    server.restart();
+    ASSERT_TRUE(eventually([&] { return redis.integer("DBSIZE") == 8; }));
+    for (std::size_t i = 0; i < all.size(); ++i) ways_to_learn[i](all[i]);
+    EXPECT_TRUE(eventually([&] { return redis.integer("DBSIZE") == 0; }));
+  }
 }
 
 TEST_F(StandInOfALock, IsSetAfterAnOutageThatHasOutlastedTheLease) {
@@ -192,6 +204,22 @@ TEST_F(StandInOfALock, ReplacesTheKeyOfAHolderThatHasGivenUp) {
   proxy.refuse_connections(false);
   EXPECT_TRUE(eventually([&] { return redis.string("GET", key) != lock.id(); }));
   EXPECT_TRUE(redis.exists(key));
+}
+
+TEST_F(StandInOfALock, ThatIsNotSetYetLeavesTheHoldersOwnKeyToItsUnlock) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet(renewed_for(renewable_lease))};
+  lock.lock();
+  proxy.refuse_connections();
+  server.restart();
+  redis.command("SET", key, lock.id());
+  ASSERT_TRUE(eventually([&] { return lock.expires_at() < steady_clock::now(); }));
+  proxy.intercept([](const Command& command) -> Treatment {
+    return sets_stand_in(command) ? Treatment{.own_reply = "-ERR lost\r\n"} : Treatment{};
+  });
+  proxy.refuse_connections(false);
+  ASSERT_TRUE(eventually([&] { return std::ranges::any_of(proxy.commands(), sets_stand_in); }));
+  lock.unlock();
+  EXPECT_TRUE(servers.comes_free());
 }
 
 TEST_F(StandInOfALock, IsSetIfTheHoldersOwnCallFindsTheLoss) {
@@ -257,9 +285,7 @@ TEST_F(StandInOfALock, TakesTheKeyOnceAGrantIsUndone) {
   lock.lock();
   // The proxy holds back the request that follows the first refusal.
   proxy.intercept([count = 0](const Command& command) mutable -> Treatment {
-    const bool sets_key =
-        command.size() > 1 && command[1] == redis_lock::detail::stand_in_script.digest;
-    return {.is_held = sets_key && ++count == 2};
+    return {.is_held = sets_stand_in(command) && ++count == 2};
   });
   restart_with_earlier_id(1h);
   ASSERT_TRUE(eventually([&] { return proxy.holds(); }));
@@ -303,6 +329,19 @@ TEST_F(StandInOfALock, IsNotOvertakenByItsRelease) {
   proxy.deliver_held();
   EXPECT_FALSE(release.get());
   EXPECT_FALSE(redis.exists(key));
+}
+
+TEST_F(StandInOfALock, IsNotOvertakenByADeferredRelease) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet(deferred(renewed_for(1h)))};
+  lock.lock();
+  ASSERT_TRUE(restart_and_delay_stand_in());
+  EXPECT_FALSE(lock.owner());  // leaves an idle connection, which the release must not use
+  lock.unlock();
+  std::this_thread::sleep_for(100ms);
+  redis.reset_stats();
+  proxy.deliver_held();
+  ASSERT_TRUE(eventually([&] { return redis.calls_of("set") > 0; }));
+  EXPECT_TRUE(servers.comes_free(soon));
 }
 
 TEST_F(StandInOfALock, IgnoresMinHoldAndIsGoneWhenUnlockReturns) {
@@ -373,6 +412,20 @@ TEST_F(StandInOfALock, DoesNotUndoAResetAtTheProcessThatHasConfirmedTheLease) {
   hang_up();
   ASSERT_TRUE(eventually([&] { return client.stats().lost == 1; }));
   server.restart();
+  expect_no_key();
+}
+
+TEST_F(StandInOfALock, DoesNotUndoAResetThatExtendHasFound) {
+  Lock lock{Client{proxy.uri(patient)}, name, quiet()};
+  lock.lock();
+  EXPECT_TRUE((Lock{server.uri(patient), name}.reset()));
+  // Only extend() reaches the server before its restart.
+  proxy.intercept([](const Command& command) -> Treatment {
+    return command.back() == "renew" ? Treatment{.own_reply = "-ERR lost\r\n"} : Treatment{};
+  });
+  EXPECT_EQ(error_of([&] { lock.extend(); }), errc::lease_lost);
+  server.restart();
+  proxy.intercept([](const Command&) { return Treatment{}; });
   expect_no_key();
 }
 
