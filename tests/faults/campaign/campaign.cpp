@@ -16,7 +16,8 @@
 //                     --delay again
 //
 // Exits with 0 if there is no violation, with 1 if there is one, and with 2 if the run has failed.
-// Exits with 77, which CTest reports as skipped, if faults and stalls have left no wait to judge.
+// Exits with 77, which CTest reports as skipped, if faults and stalls have left no wait to judge,
+// or if stalls have hidden each hold that needed a stand-in.
 // The programs faulty_campaign, faulty_campaign_no_signal and faulty_campaign_no_renewal each have
 // a deliberate Mistake, and exit with 0 if the checker finds it.
 
@@ -115,6 +116,7 @@ Bounds bounds_for(const Arguments& arguments) {
     bounds.servers = 6;
     bounds.has_sentinels = arguments.servers == "sentinel";
   }
+  bounds.expects_stand_ins = arguments.servers == "one" && mistake() == Mistake::none;
   if (arguments.servers == "quorum") {
     bounds.servers = 5;
     bounds.is_quorum = true;
@@ -237,9 +239,11 @@ bool run(const Arguments& arguments, const Setup& setup, const std::string& fold
     nemesis.watch_until(end, [&] { return interrupted || interim.poll(); });
   } else {
     nemesis.inject_until(end, [&] { return interim.poll(); }, interrupted);
-    // The faults of a short run may leave no calm time, in which alone wake-ups can be judged.
-    if (mistake() == Mistake::none && !interim.has_found())
+    if (mistake() == Mistake::none && !interim.has_found()) {
+      nemesis.inject_closing_fault(bounds.reconnect(), interrupted);
+      // The faults of a short run may leave no calm time, in which alone wake-ups can be judged.
       nemesis.stay_calm_for(bounds.settle() + 3 * bounds.idle, interrupted);
+    }
   }
   if (interrupted) throw std::runtime_error("interrupted");
   fleet.finish([&] { nemesis.watch(); });
@@ -294,8 +298,9 @@ Verdict judge(const std::string& folder, const Arguments& arguments) {
   std::cout << report.findings.size() << " violations\n";
   if (mistake() != Mistake::none)
     return reveals_mistake(report) ? Verdict::passed : Verdict::failed;
+  if (report.lacks_stand_ins) std::cout << "No hold has needed a stand-in\n";
   if (report.verdict() == Verdict::inconclusive)
-    std::cout << "SKIPPED: faults and stalls of the machine have left no wait to judge\n";
+    std::cout << "SKIPPED: faults and stalls of the machine have left too little to judge\n";
   return report.verdict();
 }
 

@@ -1,6 +1,6 @@
 // Checks that no caller acquires a lock that another certainly holds, and that no holder loses its
 // lock before its lease has expired. Readers may hold a lock together, and a Semaphore may have as
-// many holders as permits. After a restart without data, a stand-in must keep other callers out.
+// many holders as permits. After a restart that loses data, a stand-in must keep other callers out.
 
 #include <set>
 
@@ -10,11 +10,11 @@ namespace redis_lock_test::campaign {
 
 namespace {
 
-/// The limits of the stand-in and the pause after one restart without data. "Restarts without data"
-/// in README.md lists them.
-class EmptyRestart {
+/// The limits of the stand-in and the pause after one restart, without data or from a snapshot.
+/// "Restarts that lose data" in README.md lists them.
+class LossyRestart {
  public:
-  EmptyRestart(const Timeline& timeline, const Bounds& bounds, const Fault& restart)
+  LossyRestart(const Timeline& timeline, const Bounds& bounds, const Fault& restart)
       : timeline_(timeline),
         bounds_(bounds),
         restart_(restart),
@@ -30,6 +30,24 @@ class EmptyRestart {
     if (grant.permits == any_number && grant.span.end > restart_.span.end + bounds_.latency)
       return false;
     return grant.form != "renewed" || may_have_lost_stand_in(hold, time);
+  }
+
+  /// Returns whether the new server certainly lacks the key of `hold`, because that key is newer
+  /// than the snapshot, or because there is no snapshot.
+  [[nodiscard]] bool has_erased(const Hold& hold) const {
+    const auto granted = hold.certain().begin;
+    if (granted >= restart_.span.begin) return false;
+    if (restart_.kind->has(FaultKind::wipes)) return true;
+    return std::ranges::any_of(timeline_.faults, [&](const Fault& snapshot) {
+      return snapshot.kind->has(FaultKind::forgets) && snapshot.span.meets(restart_.span) &&
+             snapshot.span.begin + bounds_.latency < granted;
+    });
+  }
+
+  /// Returns whether a stall of the machine excuses the lack of any stand-in after this restart.
+  [[nodiscard]] bool meets_stall() const {
+    const auto is_stall = [](const Fault& fault) { return fault.kind->name == "machine-stall"; };
+    return timeline_.spans_where(is_stall, bounds_.reconnect()).meets(until_stand_ins_);
   }
 
  private:
@@ -105,16 +123,20 @@ class Exclusion {
   /// Counts the erased holds that only a stand-in has protected when the pause ended.
   void count_protected_holds() {
     for (const auto* const loss : losses_) {
-      if (!loss->kind->restarts_empty()) continue;
-      const EmptyRestart restart{timeline_, bounds_, *loss};
+      if (!loss->kind->restarts_with_loss()) continue;
+      const LossyRestart restart{timeline_, bounds_, *loss};
       const auto pause_end = loss->span.end + bounds_.pause;
+      if (restart.meets_stall()) ++report_.figures["restarts during a stall"];
       for (const auto& hold : timeline_.holds) {
-        const auto certain = hold.certain();
-        if (certain.begin < loss->span.begin && certain.end > pause_end &&
-            !restart.may_expose(hold, pause_end))
-          ++report_.figures["holds that needed a stand-in"];
+        if (hold.certain().end <= pause_end || !restart.has_erased(hold) ||
+            restart.may_expose(hold, pause_end))
+          continue;
+        ++report_.figures["holds that needed a stand-in"];
+        if (has_other_id(hold, pause_end)) ++report_.figures["stand-ins beside another id"];
       }
     }
+    report_.lacks_stand_ins =
+        bounds_.expects_stand_ins && report_.figure("holds that needed a stand-in") == 0;
   }
 
   void check_early_losses() {
@@ -138,6 +160,17 @@ class Exclusion {
 
  private:
   using Holds = std::vector<const Hold*>;
+
+  /// Returns whether the key of the exclusive `hold` had the id of another holder at `time`.
+  [[nodiscard]] bool has_other_id(const Hold& hold, Time time) const {
+    const auto& grant = *hold.acquisition;
+    const auto is_other = [&](const Sighting* seen) {
+      return seen->permits == 1 && seen->span.begin <= time && time <= seen->span.end &&
+             seen->id != grant.id && !is_stand_in_of(seen->id, grant.id);
+    };
+    return grant.permits == 1 &&
+           std::ranges::any_of(timeline_.locks.at(grant.name).sightings, is_other);
+  }
 
   /// Reports an overlap if `hold` and `others` are more holders than the lock permits. `others` are
   /// the holds that were certain when `hold` was acquired.
@@ -180,8 +213,8 @@ class Exclusion {
         std::min(one.vouched_from, other.vouched_from),
         std::max({one.vouched_from, other.vouched_from, other.acquisition->span.end})};
     return loss_between(one.acquisition->name, meanwhile, [&](const Fault& loss) {
-      if (loss.kind->restarts_empty()) {
-        const EmptyRestart restart{timeline_, bounds_, loss};
+      if (loss.kind->restarts_with_loss()) {
+        const LossyRestart restart{timeline_, bounds_, loss};
         const auto entered = other.certain().begin;
         return restart.may_expose(one, entered) || restart.may_expose(other, entered);
       }

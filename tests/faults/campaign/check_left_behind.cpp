@@ -91,6 +91,7 @@ class LeftBehind : OneLock {
   [[nodiscard]] bool may_have_stand_in(const Operation& acquisition,
                                        const Sighting& sighting) const {
     return acquisition.succeeded() && acquisition.form == "renewed" &&
+           is_stand_in_of(sighting.id, acquisition.id) &&
            acquisition.span.begin <= sighting.span.begin &&
            times.server_changes.meets(
                {acquisition.span.begin, std::min(sighting.span.begin, end_of(acquisition))});
@@ -114,14 +115,15 @@ class LeftBehind : OneLock {
     return last;
   }
 
-  /// An acquisition that loses a reply releases its id, and continues under a fresh one. During a
-  /// promotion, the old master may confirm that release, and the new master then keeps the id.
+  /// An acquisition that loses a reply releases its id, and continues under a fresh one. A
+  /// promotion or a rollback may forget that release, and the new server then keeps the id.
   /// Returns until when the sighted id may stay for this reason. Returns Time::min() if no
-  /// promotion met `acquisition`, or if the id was sighted before `acquisition` began.
+  /// such fault met `acquisition`, or if the id was sighted before `acquisition` began.
   [[nodiscard]] Time forgotten_until(const Operation& acquisition, const Sighting& sighting) const {
     const bool may_be_forgotten =
         acquisition.span.begin <= sighting.span.begin && times.forgets.meets(acquisition.span);
-    return may_be_forgotten ? acquisition.span.end + lock.lease : Time::min();
+    if (!may_be_forgotten) return Time::min();
+    return kept_until(acquisition, acquisition.span.end + lock.lease);
   }
 
   /// Returns until when the acquisition, or the hold that it began, may keep its id in Redis.
@@ -138,7 +140,34 @@ class LeftBehind : OneLock {
       if (may_be_misinformed(*found->second))
         return expired_by(last->process, last->span.end, lease);
     }
-    return may_leave_key(*last) ? expired_by(last->process, last->span.end, lease) : last->span.end;
+    if (!may_leave_key(*last)) return last->span.end;
+    return kept_until(acquisition, expired_by(last->process, last->span.end, lease));
+  }
+
+  /// Returns until when a stand-in may keep the id of `acquisition`, which would otherwise last
+  /// until `expiry`. That needs an exclusive holder whose key a rollback or a promotion has replaced
+  /// before that time.
+  [[nodiscard]] Time kept_until(const Operation& acquisition, Time expiry) const {
+    if (acquisition.permits != 1) return expiry;
+    for (const auto& fault : timeline.faults) {
+      if (fault.span.begin > expiry) break;
+      const auto& kind = *fault.kind;
+      if (!kind.has(FaultKind::frees) || !kind.has(FaultKind::changes_server) ||
+          kind.has(FaultKind::wipes) || !fault.concerns(name))
+        continue;
+      for (const auto* const hold : lock.holds) {
+        const auto& grant = *hold->acquisition;
+        const auto* const unlock = hold->unlock;
+        const auto end = unlock ? unlock->span.end
+                                : std::min(timeline.end_of(grant.process), timeline.whole.end);
+        if (grant.form != "renewed" || grant.permits != 1 ||
+            !fault.span.meets({grant.span.begin, end}))
+          continue;
+        const auto lease = std::min(hold->longest_lease, bounds.claim);
+        expiry = std::max(expiry, expired_by(grant.process, end, lease));
+      }
+    }
+    return expiry;
   }
 
   /// Until the sentinels announce the new master, a killed one that returns without its data tells

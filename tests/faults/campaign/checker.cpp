@@ -242,7 +242,7 @@ Report check(const std::vector<Record>& records, const Bounds& bounds) {
   count_faults(timeline.harmless_faults, report);
   check_ends(timeline, report);
   check_exclusion(timeline, bounds, report);
-  check_tokens(timeline, report);
+  check_tokens(timeline, bounds, report);
   check_updates(timeline, report);
   check_locks(timeline, bounds, report);
   check_resources(timeline, bounds, report);

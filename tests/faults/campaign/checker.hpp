@@ -86,6 +86,7 @@ struct Bounds {
   std::uint64_t servers = 1;  ///< How many servers and sentinels a worker may connect to.
   bool is_quorum = false;     ///< Whether each server is a node of a quorum, with its own Client.
   bool has_sentinels = false;
+  bool expects_stand_ins = false;  ///< Whether the run must have a hold that needed a stand-in.
 
   /// Returns how long a Client may need to give up a connection, and to open a new one.
   [[nodiscard]] milliseconds reconnect() const { return 2 * command_timeout + discovery; }
@@ -101,7 +102,9 @@ struct Bounds {
 enum class Verdict {
   passed,
   failed,
-  inconclusive  ///< There is no violation, but no lost wake-up could have been found either.
+  /// There is no violation, but no lost wake-up could have been found either, or stalls of the
+  /// machine would have excused a missing stand-in.
+  inconclusive
 };
 
 struct Report {
@@ -111,6 +114,8 @@ struct Report {
   /// When the oldest operation that is still running began, or the end of the history. If the
   /// history is still being written, the outcome of that operation may excuse a later finding.
   Time complete_until{};
+  /// Whether no hold has needed a stand-in, despite Bounds::expects_stand_ins.
+  bool lacks_stand_ins = false;
 
   [[nodiscard]] std::size_t figure(const std::string& name) const {
     const auto found = figures.find(name);
@@ -118,6 +123,8 @@ struct Report {
   }
   [[nodiscard]] Verdict verdict() const {
     if (!findings.empty()) return Verdict::failed;
+    if (lacks_stand_ins)
+      return figure("restarts during a stall") > 0 ? Verdict::inconclusive : Verdict::failed;
     return figure("waits judged") > 0 ? Verdict::passed : Verdict::inconclusive;
   }
 };
@@ -191,7 +198,7 @@ struct OneLock {
 
 // The groups of rules. Each function is defined in the .cpp file with the same name.
 void check_exclusion(const Timeline& timeline, const Bounds& bounds, Report& report);
-void check_tokens(const Timeline& timeline, Report& report);
+void check_tokens(const Timeline& timeline, const Bounds& bounds, Report& report);
 void check_updates(const Timeline& timeline, Report& report);
 void check_resources(const Timeline& timeline, const Bounds& bounds, Report& report);
 void check_jobs(const OneLock& one);

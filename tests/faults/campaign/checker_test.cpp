@@ -123,11 +123,41 @@ INSTANTIATE_TEST_SUITE_P(
         {"OverlapIsNotExcusedIfASecondRestartErasesTheStandIn",
          "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; server-empty 2000-2500; "
          "server-empty 5000-5100; 2 holds 6200-6300 => overlap"},
+        {"OverlapIsNotExcusedByARestartFromASnapshot",
+         "2 holds 0-10 of=b; snapshot 500-2001; 1 holds 1000-9000 lease=10000; "
+         "server-rollback 2000-2500 => nothing, holds that needed a stand-in=1; "
+         "2 holds 5000-5100 => overlap; link-stall 2400-3400 => nothing"},
+        {"HoldThatIsInTheSnapshotNeedsNoStandIn",
+         "2 holds 0-10 of=b; 1 holds 100-9000 lease=10000; snapshot 500-2001; "
+         "server-rollback 2000-2500 => nothing, holds that needed a stand-in=0; "
+         "2 holds 5000-5100 => overlap"},
+        {"StandInBesideAnotherIdIsCounted",
+         "2 holds 400-600 id=old00000 lease=10000; snapshot 500-2001; server-rollback 2000-2500; "
+         "1 holds 1000-9000 lease=10000 id=own00000; 1 seen 1000-5000 id=own00000|own151de => "
+         "nothing, stand-ins beside another id=0; "
+         "2 seen 2600-9000 id=old00000 => nothing, stand-ins beside another id=1"},
         {"LeftBehindIsNotAStandInUntilItsHolderUnlocks",
-         "1 acquires 0-10 lease=300000 id=own; 1 unlocks 9000-9010 outcome=lease_lost; "
-         "1 seen 1200-9000; flush-all 900-910 => left behind; "
-         "server-empty|server-kill|handover 1000-1100 => nothing; 1 seen 12000-12000 => left "
-         "behind"},
+         "1 acquires 0-10 lease=300000 id=own00000; 1 unlocks 9000-9010 outcome=lease_lost; "
+         "1 seen 1200-9000 id=own151de; flush-all 900-910 => left behind; "
+         "server-empty|server-rollback|server-kill|handover 1000-1100 => nothing; "
+         "1 seen 12000-12000 id=own151de => left behind"},
+        {"LeftBehindIsAnUnknownIdThatIsNotTheStandInOfTheHolder",
+         "1 acquires 0-10 lease=300000 id=own00000; 1 unlocks 9000-9010 outcome=lease_lost; "
+         "server-empty 1000-1100; 1 seen 1200-9000 id=own10000|old151de|51de => left behind"},
+        {"LeftBehindIsAnIdFromASnapshotOnlyAfterItsLease",
+         "1 holds 400-600 id=old00000 lease=20000; server-rollback 2000-2500; "
+         "1 seen 400-20000 id=old00000 => left behind; snapshot 500-2001 => nothing; "
+         "1 seen 23000-23000 id=old00000 => left behind"},
+        {"LeftBehindIsNotAnIdThatAStandInKeeps",
+         "1 holds 400-600 id=old00000 lease=6000; snapshot 500-2001; server-rollback 2000-2500; "
+         "1 seen 400-24000 id=old00000 => left behind; "
+         "2 holds 1000-20000 id=own00000 lease=6000 => nothing; "
+         "1 seen 27000-27000 id=old00000 => left behind"},
+        {"LeftBehindIsAnIdThatNoStandInCanKeep",
+         "1 holds 400-600 id=old00000 lease=6000; snapshot 500-2001; server-rollback 2000-2500; "
+         "1 seen 400-20000 id=old00000; "
+         "2 holds 1000-20000 lease=6000 form=unrenewed|borrowed => left behind; "
+         "3 holds 8000-20000 lease=6000 => left behind"},
         {"LostWakeupIsExcusedForThePauseOfAnIdleClient",
          "1 holds 0-10; 1 acquires 9000-10500 => lost wakeup; server-kill|server-empty 100-200 => "
          "nothing; 1 holds 5000-5010 => lost wakeup"},
@@ -349,18 +379,19 @@ INSTANTIATE_TEST_SUITE_P(
         {"TokenMustBeGreaterThanAllBefore",
          "1 acquires 0-10 token=7; 1 unlocks 11-12; 2 acquires 5-20 token=5; 2 unlocks 21-22; "
          "3 holds 30-40 token=6 => token not increasing"},
-        {"TokensRestartWhenTheCounterIsLost",
-         "1 holds 0-100 token=7; flush-all|server-empty 200-300; 2 holds 400-500 token=1; "
-         "3 holds 600-700 token=2 => nothing; 4 holds 800-900 token=2 => token not increasing"},
-        {"TokenOutlivesAResetAndARestartWithData",
-         "1 holds 0-100 token=7; reset|server-kill 200-300; "
-         "2 holds 400-500 token=1 => token not increasing"},
-        {"TokenIsNotComparedAcrossAPossibleLoss",
-         "1 holds 0-100 token=7; flush-all 200-300; 2 acquires 150-310 token=1; "
-         "2 unlocks 320-330 => nothing, tokens not compared=1"},
-        {"TokenIsNotComparedIfPromotionMayForgetIt",
-         "1 holds 0-100 token=6; 2 holds 150-250 token=7; promotion 140-300; "
-         "3 holds 400-500 token=7 => nothing, tokens not compared=1"},
+        {"TokenMustIncreaseAcrossEachRestartAndFailover",
+         "1 holds 0-100 token=9980000000007; "
+         "flush-all|server-empty|server-rollback|server-kill|promotion|reset 200-300; "
+         "2 holds 400-500 token=9980000000008 => nothing, tokens compared=2; "
+         "3 holds 250-260 token=1 => token not increasing"},
+        {"TokenThatRedisHasForgottenCountsToo",
+         "1 holds 0-100 token=6; 2 holds 150-250 token=8; snapshot|promotion 140-300; "
+         "3 holds 400-500 token=7|8 => token not increasing"},
+        {"TokenMayFallOnlyIfTheCounterIsLostWhileTheClockIsBehind",
+         "1 holds 0-100 token=7; server-back 200-1000; flush-all 1400-1410; "
+         "2 holds 2000-2100 token=6 => token not increasing; "
+         "flush-all|server-empty 1010-1020 => nothing; "
+         "3 holds 2200-2300 token=5 => token not increasing"},
         {"EarlyLossIsFoundUnlessDataWasLost",
          "1 acquires 0-10; 1 unlocks 500-510 outcome=lease_lost => lost early; "
          "flush-all 100-110 => nothing"},
@@ -682,6 +713,19 @@ TEST(CheckerVerdict, IsPassedOnlyIfAWaiterWasWokenInCalmTime) {
   EXPECT_EQ(verdict_of(story + "; client-kill 100-101"), Verdict::inconclusive);
   EXPECT_EQ(verdict_of(story + "; client-kill 9500-9501"), Verdict::inconclusive);
   EXPECT_EQ(verdict_of("1 holds 0-100; 2 holds 60000-60100"), Verdict::inconclusive);
+}
+
+TEST(CheckerVerdict, IsFailedIfNoHoldNeededAStandInAndNoStallExplainsThat) {
+  const std::string story =
+      "stand-ins; 1 holds 0-9000 lease=10000; 2 acquires 50-9001; 2 unlocks 9002-9003";
+  const auto restart = story + "; server-empty 22000-22500";
+  const auto hold = restart + "; 1 holds 21000-29000 lease=10000";
+  EXPECT_EQ(verdict_of(story), Verdict::failed);
+  EXPECT_EQ(verdict_of(restart), Verdict::failed);
+  EXPECT_EQ(verdict_of(hold), Verdict::passed);
+  EXPECT_EQ(verdict_of(hold + "; link-stall 22400-23400"), Verdict::failed);
+  EXPECT_EQ(verdict_of(hold + "; machine-stall 22400-23400"), Verdict::inconclusive);
+  EXPECT_EQ(verdict_of(restart + "; machine-stall 25000-26000"), Verdict::failed);
 }
 
 // Two workers take turns with the timing of the lock "slow". After some releases, the waiter sleeps

@@ -81,9 +81,24 @@ class DurableRedis {
 
   /// Deletes the append-only file. The server must not be running.
   void forget_data() const {
-    const auto folder = std::filesystem::path{server_->endpoint().unix_socket}.parent_path();
-    std::filesystem::remove_all(folder / "appendonlydir");  // Redis 7
-    std::filesystem::remove(folder / "appendonly.aof");     // earlier versions
+    std::filesystem::remove_all(file("appendonlydir"));  // Redis 7
+    std::filesystem::remove(file("appendonly.aof"));     // earlier versions
+  }
+
+  /// Makes the server write a new snapshot in the background.
+  void begin_snapshot() {
+    require_soon("a snapshot", [&] {
+      std::filesystem::remove(file("dump.rdb"));
+      const auto reply = redis_->try_command("BGSAVE", "SCHEDULE");
+      return reply.is_error() ? reply.text : "";
+    });
+  }
+  [[nodiscard]] bool has_snapshot() const { return std::filesystem::exists(file("dump.rdb")); }
+  /// Replaces the data with the snapshot. The server must not be running. With an AOF, Redis ignores
+  /// dump.rdb, but accepts a snapshot as the beginning of the append-only file.
+  void roll_back() const {
+    forget_data();
+    std::filesystem::rename(file("dump.rdb"), file("appendonly.aof"));
   }
 
   void move_clock(std::chrono::nanoseconds by) { *wall_clock_ += by.count(); }
@@ -91,6 +106,10 @@ class DurableRedis {
  private:
   [[nodiscard]] static std::size_t index_of(Link proxy) {
     return static_cast<std::size_t>(proxy) - static_cast<std::size_t>(Link::first_proxy);
+  }
+  /// Returns the path of a file in the server's folder.
+  [[nodiscard]] std::filesystem::path file(const char* name) const {
+    return std::filesystem::path{server_->endpoint().unix_socket}.replace_filename(name);
   }
 
   const std::string preloaded_;
@@ -177,23 +196,33 @@ class OneServer final : public DurableServers {
  public:
   OneServer(const Setup& setup, const std::string& preloaded, WallClock& wall_clock)
       : DurableServers(1, setup, preloaded, wall_clock,
-                       {{"server-stop", "server-kill", "server-empty", "server-forward",
+                       {{"server-stop", "server-kill", "server-empty", "snapshot", "server-forward",
                          "server-back", "flush-all", "reset"},
                         {"reset", "server-stop"},
                         "maxclients",
                         {"server-stop", "server-kill", "client-kill"},
-                        {"server-empty"}}) {}
+                        {"snapshot", "server-empty"},
+                        "snapshot"}) {}
 
   [[nodiscard]] bool supports(const Role&) const override { return true; }
   [[nodiscard]] std::optional<Harm> harm(const Occasion& occasion) override {
     const auto& [kind, name, ledgers, dice, board] = occasion;
     auto& redis = nodes_.front();
     Harm harm{the_servers, "*", {}};
-    if (kind == "server-empty") {
+    if (kind == "snapshot") return snapshot(redis, dice.draw_time(700ms, 2500ms), board);
+    if (kind == "server-rollback") {
+      // The ledgers are not read here, because their entries in the snapshot would count twice.
       harm.due += dice.draw_time(0ms, 1200ms);
-      harm.strike = [&redis, &all = ledgers] {
+      harm.strike = [&redis, &board] { crash(redis, board); };
+      harm.repair = [&redis] {
+        redis.roll_back();
+        redis.restart();
+      };
+    } else if (kind == "server-empty") {
+      harm.due += dice.draw_time(0ms, 1200ms);
+      harm.strike = [&redis, &board, &all = ledgers] {
         all.read();
-        redis.kill();
+        crash(redis, board);
       };
       harm.repair = [&redis] {
         redis.forget_data();
@@ -221,6 +250,31 @@ class OneServer final : public DurableServers {
   }
 
  private:
+  /// Returns a fault that takes a snapshot, and leads to a "server-rollback" when that snapshot has
+  /// reached the given `age`. The fault first waits for a holder of Workload::through_restarts that
+  /// works on. The usual holds of that lock are shorter than `age`, so the snapshot lacks its id.
+  [[nodiscard]] static Harm snapshot(DurableRedis& redis, milliseconds age, Board& board) {
+    Harm harm{the_servers, "*", [&redis] { redis.begin_snapshot(); }};
+    // After an earlier restart, a holder and then its stand-in can each keep the lock for a lease.
+    const auto give_up = harm.due + age + 2 * restart_lease;
+    harm.may_end = [&redis, &board, age, give_up, is_old_at = Time::max()]() mutable {
+      const auto now = steady_clock::now();
+      if (!redis.has_snapshot()) return false;
+      is_old_at = std::min(is_old_at, now + age);
+      if (now < is_old_at) return false;
+      if (board.working == 0) board.work_until = Time::max();
+      return (board.working > 0 && board.work_until.load() == Time::max()) || now > give_up;
+    };
+    harm.sequel = "server-rollback";
+    return harm;
+  }
+
+  /// Kills the server. The holder of Workload::through_restarts works on for its whole lease.
+  static void crash(DurableRedis& redis, Board& board) {
+    board.work_until = steady_clock::now() + restart_lease;
+    redis.kill();
+  }
+
   /// Frees the lock `name` by force, as an operator would.
   void reset(const std::string& name) {
     const redis_lock::Client client{uris(Link::unix_socket, "command_timeout=20s").front()};

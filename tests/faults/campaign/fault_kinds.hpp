@@ -55,8 +55,10 @@ struct FaultKind {
   unsigned effects = 0;
 
   [[nodiscard]] constexpr bool has(Effect effect) const { return (effects & effect) != 0; }
-  /// Returns whether the fault is a restart without the data.
-  [[nodiscard]] constexpr bool restarts_empty() const { return has(wipes) && has(changes_server); }
+  /// Returns whether the fault is a restart without the data, or from an old snapshot.
+  [[nodiscard]] constexpr bool restarts_with_loss() const {
+    return has(frees) && has(changes_server) && !has(promotes);
+  }
 };
 
 inline constexpr std::array fault_kinds{
@@ -85,6 +87,11 @@ inline constexpr std::array fault_kinds{
     // SIGKILL, and a restart without the data.
     FaultKind{"server-empty", FaultKind::frees | FaultKind::wipes | FaultKind::changes_server |
                                   FaultKind::causes_pause},
+    // The time from a snapshot until the "server-rollback" that follows it has killed the server.
+    FaultKind{"snapshot", FaultKind::forgets | FaultKind::transparent},
+    // SIGKILL, and a restart from the latest snapshot.
+    FaultKind{"server-rollback",
+              FaultKind::frees | FaultKind::changes_server | FaultKind::causes_pause},
     FaultKind{"server-forward", FaultKind::frees},  // the wall clock jumps, so leases end early
     FaultKind{"server-back", FaultKind::delays_expiry},  // the wall clock jumps back
     FaultKind{"flush-all", FaultKind::frees | FaultKind::wipes | FaultKind::keeps_ledger},

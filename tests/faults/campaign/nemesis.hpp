@@ -88,6 +88,16 @@ class Nemesis {
     inject_until(end, is_interrupted, interrupted);
   }
 
+  /// Injects the fault Kinds::closing, if the layout has one, and repairs it. First gives the
+  /// workers the time `recovery` to recover from the earlier faults.
+  void inject_closing_fault(milliseconds recovery, const std::atomic<bool>& interrupted) {
+    if (kinds_.closing.empty()) return;
+    stay_calm_for(recovery, interrupted);
+    if (!interrupted && !do_harm(kinds_.closing))
+      throw std::runtime_error("the fault " + kinds_.closing + " could not be injected");
+    stay_calm_for(0ms, interrupted);
+  }
+
   /// Records the faults that the servers have been observed to have. Call it regularly, even after
   /// the last injected fault.
   void watch() {
@@ -223,11 +233,17 @@ class Nemesis {
     history_.write(begun.record);
   }
   void repair_due(Time now) {
-    for (auto begun = harms_.begin(); begun != harms_.end();) {
-      const auto& harm = begun->harm;
-      const bool over = harm.due <= now && (!harm.may_end || harm.may_end());
-      if (over) end(*begun);
-      begun = over ? harms_.erase(begun) : std::next(begun);
+    for (std::size_t i = 0; i < harms_.size();) {
+      if (const auto& harm = harms_[i].harm; harm.due > now || (harm.may_end && !harm.may_end())) {
+        ++i;
+        continue;
+      }
+      auto begun = std::move(harms_[i]);
+      harms_.erase(harms_.begin() + static_cast<std::ptrdiff_t>(i));
+      // The sequel comes first, so that the two faults leave no gap in the history.
+      if (const auto& sequel = begun.harm.sequel; !sequel.empty() && !harm_server(sequel))
+        throw std::runtime_error("the fault " + sequel + " could not be injected");
+      end(begun);
     }
   }
 
@@ -240,10 +256,11 @@ class Nemesis {
   /// Returns -1 if there is no such worker within 200 ms.
   [[nodiscard]] int slot_that_is(Doing doing) {
     // The service nearly always holds a lock. It is a candidate for only one fault in four, or it
-    // would never be undisturbed. A command may exit at any moment, and so is never hit.
+    // would never be undisturbed. A command may exit at any moment, and so is never hit. Neither
+    // is a worker that must be ready for a restart.
     const auto may_hit = [includes_service = dice_.draw(1, 4) == 1](int slot) {
       const auto& role = roles()[static_cast<std::size_t>(slot)];
-      return role.workload != Workload::command &&
+      return role.workload != Workload::command && role.workload != Workload::through_restarts &&
              (includes_service || !role.has_short_lived_names());
     };
     std::vector<int> found;

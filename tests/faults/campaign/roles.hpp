@@ -39,6 +39,8 @@ enum class Workload {
   fixed_names,  ///< They lock and unlock the names of their role, with every kind of call.
   polling,      ///< They call try_lock(), and so find a lock that has expired without a signal.
   long_holds,   ///< They hold a lock for longer than its lease, and often extend() it afterwards.
+  /// They hold a lock briefly, but work on through a restart when the Board asks for that.
+  through_restarts,
   /// They lock short-lived names for a moment, like the handlers of a web service.
   requests,
   /// They hold a short-lived name, release it, and immediately wait for another that is held for
@@ -54,6 +56,8 @@ enum class Workload {
 inline constexpr std::chrono::milliseconds long_lease = 5min;
 /// The lease of a call_once(). It is short enough that a paused runner sometimes loses its lock.
 inline constexpr std::chrono::milliseconds job_lease = 10s;
+/// The lease of Workload::through_restarts. It outlasts a restart and the pause.
+inline constexpr std::chrono::milliseconds restart_lease = 6s;
 
 /// The configuration of one worker process. Each lock has only a few workers, so that a fault of
 /// one worker leaves the other locks undisturbed, and the checker can demand prompt wake-ups there.
@@ -287,6 +291,18 @@ using Roles = std::vector<Role>;
   };
 }
 
+/// Returns the workers that need a stand-in at a restart. Their lock has no proxy and no caller that
+/// skips the pause, and no fault is aimed at them, so little excuses a second holder.
+[[nodiscard]] inline Roles restart_roles() {
+  return {
+      {.names = {"vault"}, .lease = restart_lease, .workload = Workload::through_restarts},
+      {.names = {"vault"},
+       .link = Link::tcp,
+       .lease = restart_lease,
+       .workload = Workload::through_restarts},
+  };
+}
+
 /// Returns the workers with borrowed connections, and a worker with a Client that queues among
 /// them. A short timed wait may sleep until the holder's lease ends, and extend() may double that
 /// lease. So the leases are less than half of Bounds::patience, after which a waiter counts as
@@ -354,7 +370,7 @@ using Roles = std::vector<Role>;
     Roles joined;
     for (const auto& group :
          {short_lease_roles(), several_holder_roles(), wakeup_roles(), left_behind_roles(),
-          slow_reply_roles(), renewal_roles(), borrowed_roles(), service_roles()})
+          slow_reply_roles(), renewal_roles(), borrowed_roles(), service_roles(), restart_roles()})
       joined.insert(joined.end(), group.begin(), group.end());
     return joined;
   }();

@@ -25,6 +25,8 @@ struct Harm {
   std::function<void()> repair{};  ///< Ends the fault. Null if there is nothing to undo.
   int process = 0;                 ///< The worker that the fault hits, or 0.
   milliseconds peak{};             ///< For how long a peak of requests accompanies the fault.
+  /// The kind of a fault of the servers that is injected just before this one ends, or empty.
+  std::string sequel{};
 };
 
 /// The Harm::victim that most faults of servers share, so that these faults never overlap.
@@ -37,6 +39,9 @@ struct Kinds {
   std::string essential{};         ///< The kind that comes first, so that a short run includes it.
   std::vector<std::string> early{};    ///< The kinds that are aimed at the first second of a wait.
   std::vector<std::string> routine{};  ///< The kinds that come in turn, at regular intervals.
+  /// The kind that comes last, and alone, so that a hold needs a stand-in and no other fault
+  /// excuses a second holder. Empty if the layout has no such fault.
+  std::string closing{};
 };
 
 /// The settings by which servers in production differ from a default Redis.
@@ -114,7 +119,7 @@ class Server {
 
   /// Returns whether the layout supports the locks of `role`.
   [[nodiscard]] virtual bool supports(const Role& role) const {
-    return role.access == Access::client;
+    return role.access == Access::client && role.workload != Workload::through_restarts;
   }
 
   /// Returns the campaign's own connection to the server of the lock `name`. That server must run.
@@ -126,7 +131,7 @@ class Server {
     const std::string& name;  ///< One of lock_names(), which is probably held now.
     Ledgers& ledgers;
     SeededRandom& dice;
-    const Board& board;
+    Board& board;
   };
   /// Prepares a fault without injecting it. Returns nothing if the servers cannot bear it now.
   [[nodiscard]] virtual std::optional<Harm> harm(const Occasion& occasion) = 0;

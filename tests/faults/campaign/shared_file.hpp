@@ -59,7 +59,7 @@ class MovedClock {
   }
 };
 
-inline constexpr int most_workers = 40;
+inline constexpr int most_workers = 42;
 inline constexpr int most_threads = 5;
 
 /// Each short-lived name belongs to one of this many tenants, and has the hash tag of its tenant.
@@ -79,6 +79,8 @@ struct Board {
   std::atomic<unsigned> load;  ///< The percentage of the time in which the hot locks are used.
   /// Until this time, the Workload::requests runs without pauses.
   std::atomic<std::chrono::steady_clock::time_point> peak_until;
+  /// Until this time, the holder of Workload::through_restarts keeps working.
+  std::atomic<std::chrono::steady_clock::time_point> work_until;
 
   // Written by the workers, so that faults can be aimed:
   std::atomic<int> connected;  ///< The number of threads that have completed their first turn.
@@ -87,6 +89,7 @@ struct Board {
   std::atomic<std::chrono::steady_clock::time_point> doing_since[most_workers][most_threads];
   /// The tenant of the latest lock that a batch has acquired and will release just before a wait.
   std::atomic<std::size_t> tenant_to_move;
+  std::atomic<int> working;  ///< The number of holders that keep working until `work_until`.
 };
 
 }  // namespace redis_lock_test::campaign

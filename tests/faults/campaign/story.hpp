@@ -72,6 +72,10 @@ class Story {
       bounds_.has_sentinels = true;
       return;
     }
+    if (step.subject == "stand-ins") {
+      bounds_.expects_stand_ins = true;
+      return;
+    }
     if (step.subject == "surveys") return survey(step);
     if (step.verb.empty()) return harm(step);
     const auto range = split(step.subject, "..");

@@ -77,6 +77,16 @@ struct Sighting : Record {
   Span span{};  ///< From the first reply that had the id until the last request that found it.
 };
 
+/// Returns whether `id` is that of the stand-in for `holder`. A stand-in's id ends in a mark, and
+/// differs from its holder's id only in the last five characters. If `holder` is empty, as for a
+/// read lock, whose id the library does not return, only the mark is checked.
+[[nodiscard]] inline bool is_stand_in_of(std::string_view id, std::string_view holder) {
+  constexpr std::size_t changed = 5;
+  if (id.size() < changed || !id.ends_with("51de")) return false;
+  return holder.empty() ||
+         (holder.size() == id.size() && holder.starts_with(id.substr(0, id.size() - changed)));
+}
+
 /// The parts of a Timeline that concern one name, in the order of the Timeline.
 struct LockHistory {
   milliseconds lease{};  ///< The longest lease with which the lock was acquired.

@@ -231,7 +231,8 @@ class Contender {
   /// Sleeps between two turns, for as long as the role and the load demand.
   void pause() {
     const auto& role = common_.role;
-    if (role.workload == Workload::polling || role.workload == Workload::long_holds)
+    if (role.workload == Workload::polling || role.workload == Workload::long_holds ||
+        role.workload == Workload::through_restarts)
       return sleep(draw_time(20, 100));
     if (role.workload == Workload::requests) {
       const auto is_peak = [&] { return steady_clock::now() < common_.board.peak_until.load(); };
@@ -251,6 +252,8 @@ class Contender {
     if (const auto hold = acquire(lock, draw_way())) {
       if (common_.role.workload == Workload::long_holds) {
         long_section(lock, *hold);
+      } else if (common_.role.workload == Workload::through_restarts) {
+        section_through_restart(lock, *hold);
       } else {
         section(lock, *hold);
       }
@@ -473,6 +476,23 @@ class Contender {
     }
     // A job may finish its step after a loss. After a restart, its stand-in must cover that time.
     if (!lock.owns_lock()) sleep(draw_time(0, 2500));
+    update(lock, hold);
+  }
+
+  /// The critical section of Workload::through_restarts. The holder works until Board::work_until,
+  /// even if it has lost the lock, so only its stand-in keeps the other worker out.
+  template <class Side>
+  void section_through_restart(Side& lock, std::uint64_t hold) {
+    auto& board = common_.board;
+    const auto must_work = [&] {
+      return steady_clock::now() < board.work_until.load() && !common_.finish.stop_requested();
+    };
+    sleep(draw_time(100, 200));
+    if (must_work()) {
+      ++board.working;
+      for (; must_work(); sleep(100ms)) claim(lock, hold);
+      --board.working;
+    }
     update(lock, hold);
   }
 
