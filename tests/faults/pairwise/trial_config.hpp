@@ -288,6 +288,8 @@ struct Board {
   std::atomic<Time> crashed;
   /// Whether all callers that were still waiting at `crashed` had found their locks held.
   std::atomic<bool> were_all_blocked;
+  std::atomic<Time> server_replaced;  ///< the earliest time at which a new server process can reply
+  std::atomic<Time> pause_over;       ///< a time at which the pause of the program had ended
   std::atomic<int> faults;
   std::array<char, 240> texts[most_faults];
 
@@ -305,12 +307,36 @@ struct Board {
   [[nodiscard]] bool protects_holders() const {
     return were_all_blocked && since(crashed) < place.lease() - timeout_tolerance;
   }
-  /// Returns protects_holders() for a holder in the program. If the program is told of its loss, its
-  /// stand-in ends with the erased lease, and a waiter that has found the stand-in then enters. That
-  /// lease was due for renewal when two thirds of it were left.
+  /// Returns protects_holders() for a holder in the program. The stand-in of a renewed lock lasts
+  /// one whole lease from the loss, even if the program is told. That of a fixed lease ends with that
+  /// lease, which counts from no earlier than the beginning of the waits.
   [[nodiscard]] bool protects_program() const {
-    const auto rest_of_lease = place.lease() * 2 / 3 - place.trip - late.load();
-    return protects_holders() && (!place.is_told || since(crashed) < rest_of_lease);
+    const bool has_fixed_lease = place.option == "no_renewal" && place.is_told;
+    return protects_holders() &&
+           (!has_fixed_lease || since(begun) < place.lease() - timeout_tolerance);
+  }
+  /// Returns by how much the pause may prolong a timed wait that began at `wait_begun`, and that
+  /// would otherwise take at most `longest`. After the pause, the wait gets at most the length of
+  /// that pause, so a wait that lasts beyond that anyway is not prolonged.
+  [[nodiscard]] milliseconds prolongation(Time wait_begun, milliseconds longest) const {
+    const auto due = wait_begun + longest;
+    const auto replaced = server_replaced.load(), over = trouble_over.load();
+    if (replaced == Time{} || due < replaced) return 0ms;
+    // On a cluster, the pause at one master says nothing about the other masters.
+    if (over == Time{} || place.is_cluster) return place.pause;
+    if (const auto ended = pause_over.load(); ended != Time{} && ended < wait_begun) return 0ms;
+    const auto pause_begins_by =
+        std::max(over, wait_begun) + place.resend_time() + place.connect_time() + place.burst_time;
+    const auto excess = std::chrono::ceil<milliseconds>(pause_begins_by + 2 * place.pause - due);
+    return std::clamp(excess, 0ms, place.pause);
+  }
+  /// Records that a wait of the program, which began at `wait_begun`, has got its lock. If the new
+  /// server has granted that lock, the Client's pause is over. A local hand-off proves nothing.
+  void note_grant(Time wait_begun) {
+    const auto over = trouble_over.load();
+    if (over == Time{} || wait_begun < over || place.option == "handoffs") return;
+    Time none{};
+    pause_over.compare_exchange_strong(none, steady_clock::now());
   }
   /// Returns whether a release at the time `unlocked_at` must wake a waiter despite the restart.
   /// The signal of an earlier release can be erased, or expire before the waiter has reconnected.
