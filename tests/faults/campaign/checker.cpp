@@ -215,7 +215,15 @@ Time OneLock::expired_by(int process, Time sent, milliseconds lease) const {
 bool OneLock::may_leave_key(const Operation& operation) const {
   // A Client resends a failed release. Nothing is resent over a borrowed connection.
   if (operation.failed() && operation.form == "borrowed") return true;
-  return times.forgets.meets({operation.span.begin, operation.span.end + bounds.settle()});
+  // Faults can delay the release until after a snapshot, so that a rollback loses it.
+  const auto& [begin, end] = operation.span;
+  auto released_by = end + bounds.latency;
+  times.failures_of(operation.process)
+      .visit_those_that_meet({begin, end + lock.lease}, [&](const Span& failure) {
+        if (failure.begin <= released_by)
+          released_by = std::max(released_by, failure.end + bounds.release);
+      });
+  return times.forgets.meets({begin, std::max(released_by, end + bounds.settle())});
 }
 
 std::string in_seconds(nanoseconds time) {

@@ -148,6 +148,10 @@ INSTANTIATE_TEST_SUITE_P(
          "1 holds 400-600 id=old00000 lease=20000; server-rollback 2000-2500; "
          "1 seen 400-20000 id=old00000 => left behind; snapshot 500-2001 => nothing; "
          "1 seen 23000-23000 id=old00000 => left behind"},
+        {"LeftBehindIsNotAnIdWhoseReleaseAFaultHasDelayedBeyondASnapshot",
+         "1 holds 400-600 id=old00000 lease=300000; snapshot 6000-7001; server-rollback 7000-7500; "
+         "disk-full 3000-5900; 1 seen 400-20000 id=old00000 => left behind; "
+         "disk-full 500-1500 => nothing"},
         {"LeftBehindIsNotAnIdThatAStandInKeeps",
          "1 holds 400-600 id=old00000 lease=6000; snapshot 500-2001; server-rollback 2000-2500; "
          "1 seen 400-24000 id=old00000 => left behind; "
