@@ -16,7 +16,11 @@ SCRIPT_LIMIT = 64
 LINE_TOLERANCE = 10  # how far a text may have moved if it occurs more than once in its file
 
 ENTRY = re.compile(r'(\S+) +(\S+):(\d+) +(.*?)\{\{(.+?) => (.+?)\}\}(.*)(?:\n +caught by (\S+))?')
-SCRIPT = re.compile(r'^inline constexpr (Script|std::string_view) (\w+)(\{.*?\});$', re.S | re.M)
+SCRIPT = re.compile(
+    r'^inline constexpr (Script|std::string_view) (?!next_token_function)(\w+)(\{.*?\});$',
+    re.S | re.M)
+TOKEN_FUNCTION = re.compile(r'next_token_function\{R"\((.*?)\)"', re.S)
+TOKEN_SCRIPT = re.compile(r'auto (\w+) =\s*with_next_token\(R"\((.*?)\)"', re.S)
 LITERAL = re.compile(r'R"\((.*?)\)"|"((?:[^"\\]|\\.)*)"', re.S)
 
 
@@ -53,14 +57,24 @@ def locate(text: str, line: int, before: str, right: str,
     return min(places, key=lambda place: abs(place[0] - line)) if places else None
 
 
+def scripts_of(text: str) -> list[str]:
+    """Returns the Lua of each script in the header, by its site."""
+    function, = TOKEN_FUNCTION.findall(text)
+    for name, body in TOKEN_SCRIPT.findall(text):
+        text = text.replace(f'std::string_view{{{name}}}', f'R"({function}{body})"')
+    scripts = []
+    for kind, _, source in SCRIPT.findall(text):
+        literals = [raw or plain.encode().decode('unicode_escape')
+                    for raw, plain in LITERAL.findall(source)]
+        scripts.append(''.join(literals[:-1] if kind == 'Script' else literals))
+    return scripts
+
+
 def wrong_script(text: str, start: int, end: int, wrong: str) -> tuple[int, str]:
-    """Returns the site of the script at these offsets, and its digest and text with the mistake."""
-    for site, found in enumerate(SCRIPT.finditer(text)):
-        if found.start() < start < found.end():
-            source = text[found.start():start] + wrong + text[end:found.end()]
-            literals = [raw or plain.encode().decode('unicode_escape')
-                        for raw, plain in LITERAL.findall(source)]
-            lua = ''.join(literals[:-1] if found[1] == 'Script' else literals)
+    """Returns the site of the first script that the mistake changes, and its digest and text."""
+    with_mistake = scripts_of(text[:start] + wrong + text[end:])
+    for site, (right_lua, lua) in enumerate(zip(scripts_of(text), with_mistake)):
+        if lua != right_lua:
             return site, hashlib.sha1(lua.encode()).hexdigest() + lua
     raise SystemExit(f'Not inside a script: {text[start:end]}')
 

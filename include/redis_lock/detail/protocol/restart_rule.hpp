@@ -99,10 +99,10 @@ class RestartRule {
   /// Returns whether the lock is free, and has had no holder since the restart. The stand-in of one
   /// permit does not count, because the holders of the other permits may have none.
   [[nodiscard]] static bool shows_no_holder_or_signal(const Reply& probe) {
-    const auto is_stand_in = [](const auto& id) { return id.text.ends_with(stand_in_mark); };
+    const auto has_mark = [](const auto& id) { return is_stand_in(id.text); };
     const auto result = ProbeResult::parse(probe);
     return result && result->state == ProbeResult::State::free && !result->queue_was_empty &&
-           std::ranges::all_of(*result->holder_ids, is_stand_in);
+           std::ranges::all_of(*result->holder_ids, has_mark);
   }
 
   milliseconds longest_wait_;
