@@ -182,6 +182,12 @@ def many_locks_table() -> Table:
          ("stand_ins_ms", "10,000 locks")],
         ["CPU that the process uses for those stand-ins", "ms", ("stand_ins_cpu_ms", "10,000 locks")],
         ["The same with 1,000 stand-ins", "ms", ("stand_ins_cpu_ms", "1,000 locks")],
+        ["CPU that the server uses in its first 3 s, if 10,000 stand-ins meet other ids from a snapshot", "ms",
+         ("other_ids_first_cpu_ms", "10,000 locks")],
+        ["The same with 1,000 stand-ins", "ms", ("other_ids_first_cpu_ms", "1,000 locks")],
+        ["CPU that the server uses afterwards, to keep the 10,000 ids", "% of one core",
+         ("other_ids_cpu_percent", "10,000 locks")],
+        ["The same with 1,000 ids", "% of one core", ("other_ids_cpu_percent", "1,000 locks")],
         ["Acquiring 1,500 free locks at once with `async_lock()` and a round trip of 100 ms, relative to 1,500 raw "
          "connections", "time ratio", ("burst_over_raw", "1500 locks")],
         ["Longest time from a crashed holder's expiry to the grant, for 1,000 locks that expire within a second, with "

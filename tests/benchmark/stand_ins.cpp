@@ -1,8 +1,10 @@
 /// Measures how long a process needs to put the stand-ins of its locks in place after a restart
-/// without data, and the CPU time that this takes, with 1,000 and with 10,000 locks.
+/// without data, and the CPU time that this takes, with 1,000 and with 10,000 locks. Also measures
+/// the server's load if a snapshot has brought back another id for each of those locks.
 
 #include <pthread.h>
 
+#include <algorithm>
 #include <atomic>
 #include <ctime>
 #include <deque>
@@ -81,12 +83,52 @@ void measure(int count, const std::string& where) {
   proxy.delay_replies(0ms);  // the locks are released one by one
 }
 
+/// Returns the CPU time that the server has used since its start, in milliseconds.
+[[nodiscard]] double cpu_ms_of(redis_lock_test::Redis& redis) {
+  return 1000 *
+         (std::stod(redis.info_text("used_cpu_sys")) + std::stod(redis.info_text("used_cpu_user")));
+}
+
+/// Holds `count` locks while their server returns from a snapshot with other ids, and reports the
+/// server's load as the case `where`. The first period has the tries to take the keys. The second
+/// has two renewals of each other id.
+void measure_beside_other_ids(int count, const std::string& where) {
+  constexpr auto period = 3s;
+  RedisServer server;
+  redis_lock_test::Redis redis{server.endpoint()};
+  const redis_lock::Client client{server.endpoint()};
+  redis_lock::Options options;
+  options.on_error = [](const redis_lock::Error&) {};
+  std::deque<redis_lock::Lock> locks;
+  for (int i = 0; i < count; ++i)
+    redis.command("SET", "lock:" + std::to_string(i), "earlier", "PX", 60'000);
+  redis.say("SAVE");
+  redis.say("FLUSHDB");
+  for (int i = 0; i < count; ++i) locks.emplace_back(client, std::to_string(i), options).lock();
+
+  server.restart();
+  std::this_thread::sleep_for(period);
+  const auto first_period_ms = cpu_ms_of(redis);
+  std::this_thread::sleep_for(period);
+  report("other_ids_first_cpu_ms", where, first_period_ms);
+  report("other_ids_cpu_percent", where,
+         100 * (cpu_ms_of(redis) - first_period_ms) / (microseconds(period) / 1000));
+  const auto is_taken = [](const redis_lock::Lock& lock) {
+    return lock.loss_reason() == redis_lock::LossReason::taken;
+  };
+  if (!std::ranges::all_of(locks, is_taken)) throw std::runtime_error("another id is missing");
+}
+
 }  // namespace
 
 int main() try {
   for (int i = 0; i < repetitions(5); ++i) {
     measure(1000, "1,000 locks");
     measure(10'000, "10,000 locks");
+  }
+  for (int i = 0; i < repetitions(3); ++i) {
+    measure_beside_other_ids(1000, "1,000 locks");
+    measure_beside_other_ids(10'000, "10,000 locks");
   }
 } catch (const std::exception& error) {
   std::cerr << error.what() << '\n';
