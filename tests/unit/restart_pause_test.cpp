@@ -17,7 +17,6 @@ namespace {
 
 using namespace std::chrono_literals;
 using redis_lock::Address;
-using redis_lock::detail::Deadline;
 using redis_lock::detail::Failure;
 using redis_lock::detail::RestartPause;
 using redis_lock::detail::RunId;
@@ -148,7 +147,7 @@ TEST_F(RestartPauses, LeaveACallWhatItHadLeftButNoMoreThanTheirOwnLength) {
                                         {1000ms, 2000ms},
                                         {1500ms, 2000ms},
                                         {4000ms, 4000ms}}) {
-    const Deadline of_call{now + limit};
+    const redis_lock::detail::Deadline of_call{now + limit};
     const auto of_retries = of_call.linked_copy();
     const auto of_one_lock = of_call.linked_copy(now + 100ms);
     of_one_lock.allow_for_pause(now, now + 1s);
@@ -164,7 +163,7 @@ TEST_F(RestartPauses, PostponeADeadlineOnceEach) {
   meet(here, "a");
   meet(here, "b");
   const auto limit = now + 100ms;
-  const Deadline deadline{limit};
+  const redis_lock::detail::Deadline deadline{limit};
   redis_lock::detail::Acquisition call{commands, keys, "id", 30s, "1000", deadline.linked_copy(),
                                        now};
   call.set_restart_pause(pause);
