@@ -102,18 +102,13 @@ struct Task {
   using promise_type = Promise<InitialAwaiter>;
 };
 struct DerivedAwaiter : std::suspend_never {};
-struct RunTimeAwaiter {
-  [[nodiscard]] bool await_ready() const;
-};
-struct AwaiterWithState {
-  bool is_ready;
-  [[nodiscard]] constexpr bool await_ready() const { return is_ready; }
+struct OwnAwaiter {
+  [[nodiscard]] static constexpr bool await_ready() { return true; }
 };
 void pass_eager_coroutines() {
   pass_as_callback<TaskByTraits>();
   redis_lock::async_lock(lock, returns<Task<DerivedAwaiter>, const redis_lock::Error*, Guard>);
-  redis_lock::async_lock(lock, returns<Task<RunTimeAwaiter>, const redis_lock::Error*, Guard>);
-  redis_lock::async_lock(lock, returns<Task<AwaiterWithState>, const redis_lock::Error*, Guard>);
+  redis_lock::async_lock(lock, returns<Task<OwnAwaiter>, const redis_lock::Error*, Guard>);
   redis_lock::async_lock(lock, returns<std::future<void>, const redis_lock::Error*, Guard>);
 }
 

@@ -184,6 +184,10 @@ struct Detached {
 struct NeverReady {
   [[nodiscard]] constexpr bool await_ready() const { return false; }
 };
+struct AwaiterWithState {
+  bool is_ready = true;
+  [[nodiscard]] constexpr bool await_ready() const { return is_ready; }
+};
 struct EagerTask : Detached<std::suspend_never> {
   std::coroutine_handle<> handle;
 };
@@ -199,6 +203,8 @@ void return_from_callbacks(Lock& lock) {
   redis_lock::async_lock(lock, done<std::future<char>>);
   redis_lock::async_lock_for(lock, 1s, done<Detached<std::suspend_always>>);
   redis_lock::async_lock(lock, done<Detached<NeverReady>>);
+  redis_lock::async_lock(lock, done<Detached<Awaiter>>);
+  redis_lock::async_lock(lock, done<Detached<AwaiterWithState>>);
   redis_lock::async_lock(lock, done<std::vector<QtFuture>>);
 #endif
 }
