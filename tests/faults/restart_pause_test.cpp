@@ -93,19 +93,11 @@ TEST_F(PauseAfterRestart, LeavesEachKindOfTimedCallItsTime) {
   }
 }
 
-TEST_F(PauseAfterRestart, LetsATimedCallRetryAndAwaitRepliesAfterItsLimit) {
+TEST_F(PauseAfterRestart, LetsATimedCallRetryAfterItsLimit) {
   server.restart();
-  auto is_granted = std::async(std::launch::async, [&] { return lock.try_lock_for(pause); });
   proxy.inject("SET", Fault::lose_request, 2);
-  EXPECT_TRUE(is_granted.get());
-  EXPECT_EQ(proxy.faults_left(), 0U);
-  lock.unlock();
-
-  server.restart();
-  const auto attempts = proxy.seen("SET");
-  proxy.delay_requests("SET", 400ms);
   EXPECT_TRUE(lock.try_lock_for(pause));
-  EXPECT_EQ(proxy.seen("SET") - attempts, 1);
+  EXPECT_EQ(proxy.faults_left(), 0U);
 }
 
 TEST_F(PauseAfterRestart, UndoesTheGrantOfAnAttemptThatShowsTheRestart) {

@@ -83,6 +83,15 @@ TEST_F(Sending, SendsTheBytesAsTheyAre) {
   EXPECT_EQ(got, bytes + bytes);
 }
 
+TEST_F(Receiving, FollowsADeadlineThatAPauseHasPostponed) {
+  const auto now = Time::clock::now();
+  const redis_lock::detail::Deadline of_call{now + 900ms};
+  connection.begin_operation({.deadline = of_call.at(), .source_of_deadline = &of_call});
+  of_call.allow_for_pause(now, now + 1s);
+  (void)connection.begin_reply_wait(now + 1s, 0ms, never);
+  EXPECT_EQ(connection.operation().deadline, now + 1900ms);
+}
+
 TEST_F(Sending, KeepsTheOrderAfterAPartialWrite) {
   SocketPair pair;
   redis_lock::Endpoint patient;

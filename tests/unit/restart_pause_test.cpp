@@ -157,6 +157,14 @@ TEST_F(RestartPauses, LeaveACallWhatItHadLeftButNoMoreThanTheirOwnLength) {
   }
 }
 
+// A MultiLock on a cluster can meet the end of one master's pause right after that of another.
+TEST_F(RestartPauses, NeverTakeBackTheTimeThatAnEarlierOneHasGiven) {
+  const redis_lock::detail::Deadline deadline{now + 900ms};
+  deadline.allow_for_pause(now, now + 1s);
+  deadline.allow_for_pause(now + 1s, now + 1050ms);
+  EXPECT_EQ(deadline.at(), now + 1900ms);
+}
+
 TEST_F(RestartPauses, PostponeADeadlineOnceEach) {
   const redis_lock::detail::Keys keys{"lock:job", "lock-signal:job"};
   redis_lock::detail::Commands commands;
