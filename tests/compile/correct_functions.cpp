@@ -101,7 +101,9 @@ template <class InitialAwaiter>
 struct Task {
   using promise_type = Promise<InitialAwaiter>;
 };
-struct DerivedAwaiter : std::suspend_never {};
+struct DerivedAwaiter : std::suspend_never {
+  int state;
+};
 struct OwnAwaiter {
   [[nodiscard]] static constexpr bool await_ready() { return true; }
 };

@@ -188,6 +188,9 @@ struct AwaiterWithState {
   bool is_ready = true;
   [[nodiscard]] constexpr bool await_ready() const { return is_ready; }
 };
+struct OverridingAwaiter : std::suspend_never {
+  [[nodiscard]] bool await_ready() const;  // NOLINT(bugprone-derived-method-shadowing-base-method)
+};
 struct EagerTask : Detached<std::suspend_never> {
   std::coroutine_handle<> handle;
 };
@@ -204,6 +207,7 @@ void return_from_callbacks(Lock& lock) {
   redis_lock::async_lock_for(lock, 1s, done<Detached<std::suspend_always>>);
   redis_lock::async_lock(lock, done<Detached<NeverReady>>);
   redis_lock::async_lock(lock, done<Detached<Awaiter>>);
+  redis_lock::async_lock(lock, done<Detached<OverridingAwaiter>>);
   redis_lock::async_lock(lock, done<Detached<AwaiterWithState>>);
   redis_lock::async_lock(lock, done<std::vector<QtFuture>>);
 #endif
