@@ -1,5 +1,6 @@
-// Correct functions that run under a lock. The checks of their results, and of a Leader's term, must
-// neither refuse them nor cause a warning. names_remedy.cpp has the functions that must be refused.
+// Correct functions that run under a lock. The checks of their results, and of a Leader's term,
+// must neither refuse them nor cause a warning. names_remedy.cpp has the functions that must be
+// refused.
 
 #include <any>
 #include <concepts>

@@ -105,6 +105,14 @@ class StandInOfALock : public OnOwnServer {
     redis.command("SET", key, "earlier", "PX", std::to_string(lease.count()));
     proxy.refuse_connections(false);
   }
+  /// Restarts the server with the id of `lock`, and waits until the holder has given up. The proxy
+  /// still refuses connections afterwards.
+  [[nodiscard]] bool outlast_lease_but_keep_key_of(const Lock& lock) {
+    proxy.refuse_connections();
+    server.restart();
+    redis.command("SET", key, lock.id());
+    return eventually([&] { return lock.expires_at() < steady_clock::now(); });
+  }
   /// Waits until a stand-in has stopped trying to take the key, and renews the id "earlier".
   [[nodiscard]] bool renews_earlier_id() {
     const auto is_renewal = [](const Command& command) {
@@ -197,10 +205,7 @@ TEST_F(StandInOfALock, IsSetAfterAnOutageThatHasOutlastedTheLease) {
 TEST_F(StandInOfALock, ReplacesTheKeyOfAHolderThatHasGivenUp) {
   Lock lock{Client{proxy.uri(patient)}, name, quiet(renewed_for(renewable_lease))};
   lock.lock();
-  proxy.refuse_connections();
-  server.restart();
-  redis.command("SET", key, lock.id());
-  ASSERT_TRUE(eventually([&] { return lock.expires_at() < steady_clock::now(); }));
+  ASSERT_TRUE(outlast_lease_but_keep_key_of(lock));
   proxy.refuse_connections(false);
   EXPECT_TRUE(eventually([&] { return redis.string("GET", key) != lock.id(); }));
   EXPECT_TRUE(redis.exists(key));
@@ -209,10 +214,7 @@ TEST_F(StandInOfALock, ReplacesTheKeyOfAHolderThatHasGivenUp) {
 TEST_F(StandInOfALock, ThatIsNotSetYetLeavesTheHoldersOwnKeyToItsUnlock) {
   Lock lock{Client{proxy.uri(patient)}, name, quiet(renewed_for(renewable_lease))};
   lock.lock();
-  proxy.refuse_connections();
-  server.restart();
-  redis.command("SET", key, lock.id());
-  ASSERT_TRUE(eventually([&] { return lock.expires_at() < steady_clock::now(); }));
+  ASSERT_TRUE(outlast_lease_but_keep_key_of(lock));
   proxy.intercept([](const Command& command) -> Treatment {
     return sets_stand_in(command) ? Treatment{.own_reply = "-ERR lost\r\n"} : Treatment{};
   });

@@ -145,8 +145,8 @@ class LeftBehind : OneLock {
   }
 
   /// Returns until when a stand-in may keep the id of `acquisition`, which would otherwise last
-  /// until `expiry`. That needs an exclusive holder whose key a rollback or a promotion has replaced
-  /// before that time.
+  /// until `expiry`. That needs an exclusive holder whose key a rollback or a promotion has
+  /// replaced before that time.
   [[nodiscard]] Time kept_until(const Operation& acquisition, Time expiry) const {
     if (acquisition.permits != 1) return expiry;
     for (const auto& fault : timeline.faults) {

@@ -39,8 +39,8 @@ void check_one_fence(const Timeline& timeline, const Operations& begun, Report& 
 }
 
 /// Returns the faults that have lost the counter of the lock `name` while the server's clock was
-/// behind. A fault that sets the clock back lasts until the clock has caught up, but the counter has
-/// grown meanwhile, and so stays ahead for a moment longer.
+/// behind. A fault that sets the clock back lasts until the clock has caught up, but the counter
+/// has grown meanwhile, and so stays ahead for a moment longer.
 Spans losses_behind_the_clock(const Timeline& timeline, const Bounds& bounds,
                               const std::string& name) {
   const auto behind = timeline.spans_where(

@@ -94,8 +94,8 @@ class DurableRedis {
     });
   }
   [[nodiscard]] bool has_snapshot() const { return std::filesystem::exists(file("dump.rdb")); }
-  /// Replaces the data with the snapshot. The server must not be running. With an AOF, Redis ignores
-  /// dump.rdb, but accepts a snapshot as the beginning of the append-only file.
+  /// Replaces the data with the snapshot. The server must not be running. With an AOF, Redis
+  /// ignores dump.rdb, but accepts a snapshot as the beginning of the append-only file.
   void roll_back() const {
     forget_data();
     std::filesystem::rename(file("dump.rdb"), file("appendonly.aof"));

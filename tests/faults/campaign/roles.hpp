@@ -291,8 +291,8 @@ using Roles = std::vector<Role>;
   };
 }
 
-/// Returns the workers that need a stand-in at a restart. Their lock has no proxy and no caller that
-/// skips the pause, and no fault is aimed at them, so little excuses a second holder.
+/// Returns the workers that need a stand-in at a restart. Their lock has no proxy and no caller
+/// that skips the pause, and no fault is aimed at them, so little excuses a second holder.
 [[nodiscard]] inline Roles restart_roles() {
   return {
       {.names = {"vault"}, .lease = restart_lease, .workload = Workload::through_restarts},

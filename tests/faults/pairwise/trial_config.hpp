@@ -308,8 +308,8 @@ struct Board {
     return were_all_blocked && since(crashed) < place.lease() - timeout_tolerance;
   }
   /// Returns protects_holders() for a holder in the program. The stand-in of a renewed lock lasts
-  /// one whole lease from the loss, even if the program is told. That of a fixed lease ends with that
-  /// lease, which counts from no earlier than the beginning of the waits.
+  /// one whole lease from the loss, even if the program is told. That of a fixed lease ends with
+  /// that lease, which counts from no earlier than the beginning of the waits.
   [[nodiscard]] bool protects_program() const {
     const bool has_fixed_lease = place.option == "no_renewal" && place.is_told;
     return protects_holders() &&
