@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures the figures of docs/performance.md, and prints its tables:
-#   tests/benchmark/run.sh                  all parts, in about 7 minutes
+#   tests/benchmark/run.sh                  all parts, in 7 to 10 minutes
 #   tests/benchmark/run.sh handoff shared   only these parts; earlier results of the others are kept
 #   tests/benchmark/run.sh --publish ...    also writes that page, its plot and the README's figures
 # The time does not include the build. Use an idle machine with at least two cores.
