@@ -381,7 +381,8 @@ TEST_F(ServerOfCommand, IsNotBlamedForAnOldRefusalOnceItHasReportedTheLoss) {
     redis.say(loss);
     redis.say("ACL SETUSER default +@all");
     EXPECT_EQ(status_of(child), 75);
-    EXPECT_THAT(err(), AllOf(HasSubstr("was lost"), Not(HasSubstr("the last renewal failed"))));
+    EXPECT_THAT(err(), AllOf(HasSubstr("was lost"), Not(HasSubstr("the last renewal failed")),
+                             Not(HasSubstr("the reason"))));
   }
 }
 
